@@ -12,6 +12,9 @@ pub const SEEDS: u64 = 60;
 
 /// Each bug that seeds must catch, and the flag of its workload. Scripted tests catch the other bugs.
 pub const AIMED: &[(&str, &str)] = &[
+    ("clock-step-followed", "clock-jumps"),
+    ("first-clock-trusted", "clock-jumps"),
+    ("ballots-keep-first-clock", "clock-jumps"),
     ("created-value-hides-set", "aimed"),
     ("second-round-writes-nothing", "aimed"),
     ("expired-set-hides-nothing", "aimed"),

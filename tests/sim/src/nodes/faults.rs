@@ -2,6 +2,8 @@
 //!
 //! Invariant: every fault but a wrong clock is over when the healing phase begins, and no fault destroys a write's last copy.
 
+pub(super) mod clock_jumps;
+
 use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 
@@ -48,11 +50,14 @@ pub const KINDS: Kinds = Kinds::of(&[
     Kind::Copies,
 ]);
 
+/// A member follows its wall clock up to half a second from the median, which may be its own clock as far from the others.
+const MEMBER_ERROR_MS_MAX: i64 = 1_000;
+
 pub(super) struct Faults {
     random: Random,
     /// The one node whose clock may be wrong.
     skewed_node: Option<usize>,
-    /// The least and the greatest error that this clock has had.
+    /// The least and the greatest error that the time of this node may have had. The checkers tolerate no more.
     pub clock_errors_ms: (i64, i64),
     /// The nodes that an operator has asked to leave.
     leaving: Vec<usize>,
@@ -75,6 +80,11 @@ impl Faults {
             cut_proposer: None,
             snapshot_of: None,
         }
+    }
+
+    fn tolerate_clock_error(&mut self, error_ms: i64) {
+        let (least, most) = self.clock_errors_ms;
+        self.clock_errors_ms = (least.min(error_ms), most.max(error_ms));
     }
 
     /// A time between half of one of these milliseconds and all of it.
@@ -273,29 +283,6 @@ impl World {
         self.agenda.add(until, Event::DiskFreed(node));
     }
 
-    /// Kills a node, and starts it again with a wall clock that has stepped meanwhile. Returns as soon as it serves.
-    #[cfg(test)]
-    pub(super) fn restart_with_clock_step(
-        &mut self,
-        node: usize,
-        step_ms: i64,
-    ) -> Result<(), crate::checkers::Violation> {
-        self.crash(node, 10 * MILLISECOND, false);
-        self.machines[node].clock.jump(self.now, step_ms);
-        let deadline = self.now + 30 * crate::clock::SECOND;
-        while self.machines[node].serving().is_none() {
-            if self.now >= deadline {
-                return Err(crate::checkers::Violation::new(
-                    crate::checkers::Promise::Convergence,
-                    None,
-                    format!("n{node} does not start"),
-                ));
-            }
-            self.run_until(self.now + 100)?;
-        }
-        Ok(())
-    }
-
     fn restart(&mut self, kind: Kind, node: usize, downtime: Instant) -> String {
         let (machine, random) = (&mut self.machines[node], &mut self.faults.random);
         if kind == Kind::Recore {
@@ -374,9 +361,23 @@ impl World {
         let error_ms = size_ms.expect("a few seconds") * *self.faults.random.pick(&[-1, 1]);
         let clock = &mut self.machines[node].clock;
         clock.jump(self.now, error_ms - clock.error_ms(self.now));
-        let (least, most) = self.faults.clock_errors_ms;
-        self.faults.clock_errors_ms = (least.min(error_ms), most.max(error_ms));
+        let shown_ms = if self.keeps_its_time(node) { MEMBER_ERROR_MS_MAX } else { i64::MAX };
+        self.faults.tolerate_clock_error(error_ms.clamp(-shown_ms, shown_ms));
         format!("the clock of n{node} is off by {error_ms:+} ms from now on")
+    }
+
+    /// Whether a node ignores a step of its wall clock. It does once its cores know other members, none of version 1.
+    fn keeps_its_time(&self, node: usize) -> bool {
+        let machine = &self.machines[node];
+        let has_members = machine.serving().is_some_and(|node| node.view.get().active().count() > 1);
+        has_members && machine.paused_until <= self.now && !self.shape.has_first_join() && !self.upgrade.is_mixed()
+    }
+
+    /// A node that starts with a wrong clock uses it until it reaches a majority, which the other faults may prevent.
+    pub(super) fn tolerate_clock_at_start(&mut self, node: usize) {
+        if self.faults.skewed_node == Some(node) {
+            self.faults.tolerate_clock_error(self.machines[node].clock.error_ms(self.now));
+        }
     }
 
     /// Sends an admin command to `node`. The change is counted when the node accepts it.

@@ -376,6 +376,7 @@ impl World {
         let Some(mut meta) = self.identify(index) else { return self.after(INTRODUCTION_RETRY, Event::Start(index)) };
         // A start on a full disk is another test's.
         self.free_disk(index);
+        self.tolerate_clock_at_start(index);
         let version = self.start_installed_version(index);
         let machine = &mut self.machines[index];
         assert!(machine.process.is_none(), "a machine runs one process");
@@ -486,7 +487,9 @@ impl World {
             } else if !is_new {
                 continue;
             }
-            meta.clock = Clock::from_unix_ms(self.machines[seed].clock.read(self.now).unix_ms, 0).raw();
+            let seed = &self.machines[seed];
+            let time_ms = seed.serving()?.skews.node_time_ms(seed.read_clock(self.now));
+            meta.clock = Clock::from_unix_ms(time_ms, 0).raw();
             meta.cluster.has_others = true;
             return Some(meta);
         }

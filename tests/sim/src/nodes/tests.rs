@@ -7,6 +7,7 @@ mod cart_expiry;
 mod cart_totals;
 mod carts;
 mod checkpoints;
+mod clocks;
 mod connections;
 mod field_expiry;
 mod first_join;

@@ -62,6 +62,14 @@ pub const WORKLOADS: &[Workload] = &[
         gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was compared".to_owned()) },
     },
     Workload {
+        flag: "clock-jumps",
+        subject: "a wall clock that is wrong by hours",
+        seeds: super::faults::clock_jumps::SEEDS,
+        world: |seed, options, _| World::with_clock_jumps(seed, options),
+        run: World::run_clock_jumps,
+        gates: NodeTally::stream_gates,
+    },
+    Workload {
         flag: "trees",
         subject: "large collections",
         seeds: TREE_SEEDS,

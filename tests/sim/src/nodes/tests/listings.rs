@@ -268,12 +268,16 @@ fn a_key_counts_until_its_last_sibling_expires() {
 #[test]
 fn a_node_that_is_missed_is_named_until_others_cover_what_it_did() {
     let (mut world, clients, keys) = fill(cluster::<3>(2));
-    world.halt(2);
     let client = clients[0];
+    // The node dies while it owes its replies. If it died earlier, a probe might find that out before the listings do.
+    world.machines[2].paused_until = world.now + SECOND;
     // On a core's port nobody else is asked.
     let own = world.core_client(0, 1);
     world.say(own, "DBSIZE");
-    assert_only_quorums_list(&world.ask(client, LISTINGS), &keys);
+    world.say(client, LISTINGS);
+    world.run_for(30 * MILLISECOND);
+    world.halt(2);
+    assert_only_quorums_list(&world.receive(client, LISTINGS.split(';').count()), &keys);
     assert!(world.receive(own, 1)[0].starts_with(':'));
     assert_eq!(world.ask(client, "SET after x; GET after"), ["+OK", &bulk("x")]);
     world.isolate(2);
