@@ -19,6 +19,9 @@ pub(crate) const EXPIRED_SET_HIDES_NOTHING: Bug = Bug::new("expired-set-hides-no
 /// A SET's second round writes nothing if it finds no other value, so a Paxos write in doubt can hide that SET later.
 pub(crate) const SECOND_ROUND_WRITES_NOTHING: Bug = Bug::new("second-round-writes-nothing");
 
+/// A SET's second round repeats it after a mere promise, although a command has already read and deleted its value.
+pub(crate) const CONSUMED_SET_REPEATED: Bug = Bug::new("consumed-set-repeated");
+
 /// An expiry is extended although its value is not retained, so an extension in doubt can undo a later DEL.
 pub(crate) const EXTENDED_VALUE_PURGED: Bug = Bug::new("extended-value-purged");
 
@@ -45,6 +48,7 @@ const ALL: &[Bug] = &[
     LOSS_GOES_UNNOTICED,
     LOSS_IS_NOT_STORED,
     SECOND_ROUND_WRITES_NOTHING,
+    CONSUMED_SET_REPEATED,
     EXTENDED_VALUE_PURGED,
     CONTEXT_MISSES_COPY,
     READ_SUPERSEDES_MERGE,

@@ -134,8 +134,12 @@ impl Replica {
         };
         let is_checked = target.is_none() && context.routes.reports_conflicts_to(from);
         let mut beside = if is_checked { self.newest_beside(context, key, object) } else { None };
-        if is_checked && !is_claimed {
-            beside = beside.max(newer_promise(context, key, object));
+        if is_checked
+            && !is_claimed
+            && let Some(promised) = newer_promise(context, key, object)
+        {
+            let written = ObjectView::checked_before(object).context().highest();
+            beside = Some(join_conflicts(beside, promised, written));
         }
         self.keep(context, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
         self.encoded = rest;
@@ -473,7 +477,7 @@ fn is_promised(context: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, ob
         && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
-/// The dot of a Paxos write that may still arrive, and that would hide a plain write which its round has not read (rule S24).
+/// The dot of a Paxos write that may still arrive, and that would hide a plain write which its round has not read (rule S25).
 #[inline]
 fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
     if bugs::CREATED_VALUE_HIDES_SET.is_on() {
@@ -482,7 +486,21 @@ fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -
     let written = ObjectView::checked_before(object).context().highest();
     let acceptor = &mut context.common.acceptor;
     acceptor.begin(&*context.store, context.now.unix_ms);
-    acceptor.promise_since(key.hash, written).map(|ballot| Dot::new(ballot, Actor::CLAIMS))
+    let ballot = acceptor.promise_since(key.hash, written)?;
+    // Under last-writer-wins the clocks decide between concurrent writes.
+    let is_reported = context.routes.supports(Feature::PromiseReports) && !context.policy(key.bytes).is_lww();
+    is_reported.then_some(Dot::new(ballot, Actor::PROMISED))
+}
+
+/// Joins two reports of what is beside a write with this clock. The result has the higher clock, and passes for a mere
+/// promise only if no stored version is as new as the write.
+pub(crate) fn join_conflicts(earlier: Option<Dot>, further: Dot, written: Clock) -> Dot {
+    let Some(earlier) = earlier else { return further };
+    let (newest, other) = (earlier.max(further), earlier.min(further));
+    if newest.actor == Actor::PROMISED && other.actor != Actor::PROMISED && other.clock >= written {
+        return Dot::new(newest.clock, Actor::CLAIMS);
+    }
+    newest
 }
 
 /// Whether a hint is new enough to be stored: it must be above the hint watermark that peers may have been sent.

@@ -5,6 +5,8 @@
 //! adds each entry of that context once more, under a *marker*: an actor that is derived from the entry's actor, and never
 //! writes. Markers are merged and pruned like all other entries, and older releases carry them along.
 //!
+//! A Paxos write records in the same way that it replaces a SET which a Paxos value has hidden (rule S25).
+//!
 //! Invariant: [`Context::was_deleted`] holds only for a dot that the client of some delete has seen.
 
 use crate::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot};
@@ -15,6 +17,8 @@ const MARKER_PREFIX: u64 = 0xffff << 48;
 const UP_TO: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The kind of marker that stands for one dot. A later one of the same actor replaces it, which bounds the context.
 const EXACTLY: u64 = 0xbf58_476d_1ce4_e5b9;
+/// The kind of marker that stands for the last write of an actor that was replaced while it was hidden.
+const HIDDEN: u64 = 0x94d0_49bb_1331_11eb;
 
 fn marker(actor: Actor, kind: u64) -> Actor {
     Actor::from_raw(MARKER_PREFIX | actor.raw().wrapping_mul(kind) >> 16)
@@ -39,6 +43,19 @@ impl Context {
         for (dot, kind) in marked {
             self.insert(Dot::new(dot.clock, marker(dot.actor, kind)));
         }
+    }
+
+    /// Records that a write is replaced although no command has seen its value. It records nothing if the context would get too long.
+    pub fn record_hidden(&mut self, write: Dot) {
+        if self.entries().len() + 2 < CONTEXT_ENTRIES_MAX {
+            self.insert(Dot::new(write.clock, marker(write.actor, HIDDEN)));
+        }
+    }
+
+    /// Whether that was recorded of this write, or of a later one of its actor.
+    #[must_use]
+    pub fn was_hidden(&self, write: Dot) -> bool {
+        self.clock_of(marker(write.actor, HIDDEN)) >= Some(write.clock)
     }
 
     /// Whether a recorded delete has seen this write. The floor proves nothing here.

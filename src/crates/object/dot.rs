@@ -28,6 +28,8 @@ impl Actor {
     /// The actor of all CASPaxos writes, whichever node proposes them; no node has the id 0. A context has one clock
     /// per actor, so such a write replaces every CASPaxos write of its key with an older ballot, seen or not.
     pub const CLAIMS: Actor = Actor::new(0, 1);
+    /// Stands for a CASPaxos write that an acceptor has only promised. No version has this actor.
+    pub const PROMISED: Actor = Actor::new(0, 2);
     /// A node's last incarnation. The bit above it marks a [versioned](Actor::versioned) actor.
     pub const INCARNATION_MAX: u16 = VERSIONED - 1;
 

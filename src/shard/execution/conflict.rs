@@ -1,28 +1,33 @@
 //! A blind write that met versions which its coordinator lacked (rule S16), and the decision of its second round.
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_object::Dot;
+use annulus_object::{Actor, Dot};
 
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
+use crate::bugs;
 
 /// A blind write that a replica stored beside versions which it did not cover.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Conflict {
     pub(super) own: OwnWrite,
-    /// The newest of those versions. It may be a Paxos write that the replica has only promised to accept (rule S24).
+    /// The newest of those versions. It may be a Paxos write that the replica has only promised to accept (rule S25).
     pub(super) newest: Dot,
 }
 
 impl Conflict {
     /// Whether the write must be made again, given the birth of the key's value. That value may be older than the
-    /// write. If there is none, a command may have deleted the write while an older value hid it.
+    /// write. If there is none, a command may have deleted the write while an older value hid it. After a mere promise
+    /// the context says so, and a write that a command has read and deleted is not made twice.
     pub(super) fn is_lost(&self, object: &ReadObject<'_>, birth: Option<Dot>) -> bool {
         let is_lost = match birth {
             Some(birth) => !object.is_born_of(birth, self.own.dot) && birth.clock <= self.newest.clock,
+            None if self.newest.actor == Actor::PROMISED && !bugs::CONSUMED_SET_REPEATED.is_on() => false,
             None => self.own.dot.clock <= self.newest.clock,
         };
-        is_lost && !mutated(Mutation::HiddenSetStays)
+        let was_hidden =
+            || self.newest.actor == Actor::PROMISED && object.context_to_replace().was_hidden(self.own.dot);
+        (is_lost || was_hidden()) && !mutated(Mutation::HiddenSetStays)
     }
 
     /// Whether one of those versions may be newer than the write.
@@ -38,7 +43,7 @@ impl Conflict {
 
 #[cfg(test)]
 mod tests {
-    use annulus_object::{Actor, Clock, Context, SiblingRef, encode_object};
+    use annulus_object::{Clock, Context, SiblingRef, encode_object};
 
     use super::*;
 

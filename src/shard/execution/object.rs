@@ -163,6 +163,25 @@ impl<'a> ReadObject<'a> {
         self.view.map(|view| view.context().to_context()).unwrap_or_default()
     }
 
+    /// The same for a Paxos write. It records the SETs that a Paxos value hides, so that their second rounds repeat them (rule S25).
+    #[inline]
+    pub(super) fn context_to_replace(&self) -> Context {
+        let mut context = self.context();
+        if self.view.is_some_and(|view| view.only_sibling().is_none())
+            && let Some(shown) = self.shown
+            && shown.dot.actor == Actor::CLAIMS
+        {
+            let is_set = |sibling: &SiblingRef<'_>| {
+                let is_plain = sibling.dot.actor != Actor::CLAIMS && !sibling.dot.actor.is_versioned();
+                is_plain && sibling.value.is_some() && sibling.value_dot.is_none() && !is_deferred(sibling)
+            };
+            for hidden in self.siblings().filter(is_set).filter(|set| set.dot != shown.made_by()) {
+                context.record_hidden(hidden.dot);
+            }
+        }
+        context
+    }
+
     pub(super) fn covers(&self, dot: Dot) -> bool {
         self.view.is_some_and(|view| view.context().covers(dot))
     }
@@ -172,9 +191,13 @@ impl<'a> ReadObject<'a> {
         self.siblings().all(|sibling| context.covers(sibling.dot))
     }
 
-    /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's.
+    /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's. A plain
+    /// tombstone may be all that is left of a SET whose expiry a write in doubt has extended (rule E7).
     pub(super) fn has_value_to_delete(&self) -> bool {
-        self.siblings().any(|sibling| sibling.value.is_some_and(|stored| !value::is_hidden(stored)))
+        self.siblings().any(|sibling| match sibling.value {
+            Some(stored) => !value::is_hidden(stored),
+            None => sibling.dot.actor != Actor::CLAIMS && sibling.ends_at_ms == 0,
+        })
     }
 
     /// The dot of the latest sibling, tombstones included.

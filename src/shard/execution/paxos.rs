@@ -35,6 +35,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
 use annulus_object::{Context, Dot, Fullness, Write};
 
+pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Batch, CommitMode, Missing};
@@ -482,6 +483,9 @@ impl<D: Disk> Execution<D> {
         let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
         batch.source.merges = core.collections.additions.is_some();
         batch.source.object = Some(object);
+        if let Some(preparation) = &round.tasks[0].preparation {
+            batch.source.watched_version = preparation.watched_version(&object).map(Box::new);
+        }
         batch.fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
         if let Some(doubt) = round.doubt.as_ref().filter(|_| !mutated(Mutation::RefusedAfterDoubt)) {
             batch.fullness = batch.fullness.min(doubt.fullness);
@@ -528,6 +532,9 @@ impl<D: Disk> Execution<D> {
     ) {
         if let Some(written) = written {
             self.checkpoint_after(core, &mut round, written.own.dot);
+            if let Job::Rewrite = round.tasks[0].job {
+                self.on_preparation_written(round.hash, written.own.dot);
+            }
             if round.tells_old_version && round.mode == CommitMode::Paxos {
                 self.observers.watches.on_rewrite(round.hash, written.own.dot);
             }

@@ -10,6 +10,7 @@ use annulus_object::value::tree::{TreeId, TreeVersion};
 use super::batch::CommitMode;
 use super::conflict::Conflict;
 use super::long_command::LongCommand;
+use super::paxos::Preparation;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
 use super::transaction::{BatchRef, CleanupWaiter};
 use super::trees::OwnedKey;
@@ -51,7 +52,7 @@ pub(super) enum Origin {
     Node(OwnedKey, ClientOptions, Policy),
 }
 
-/// How often a task has stopped, mostly for its key's tree.
+/// How often a task has stopped for its key's tree.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Stops {
     pub(super) fetches: u16,
@@ -63,9 +64,6 @@ pub(super) struct Stops {
     /// It has waited for a checkpoint, and now runs however long the redo log is.
     pub(super) has_waited: bool,
     pub(super) discarded_runs: u8,
-    /// The preparatory writes that it has waited for, and the highest clock of its key before the last one.
-    pub(super) preparations: u8,
-    pub(super) prepared_above: Option<Clock>,
     /// The seed of its random elements, so that each run needs the same pages.
     pub(super) seed: u64,
 }
@@ -98,6 +96,7 @@ pub(super) struct Task {
     /// The keyspace events of the run that has made the reply.
     pub(super) events: Events,
     pub(super) stops: Stops,
+    pub(super) preparation: Option<Box<Preparation>>,
     /// How often its read has lacked a cached write of its cart.
     pub(super) repairs: u8,
     /// The number of its first read, if the reply to that has found no memory.
@@ -129,6 +128,7 @@ impl Task {
             reply: ReplyBytes::new(),
             events: Events::default(),
             stops: Stops::default(),
+            preparation: None,
             repairs: 0,
             read_number: None,
         }

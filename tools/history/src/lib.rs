@@ -61,7 +61,8 @@
 //! A transaction under WATCH succeeds only on a value that its WATCH can have read, and only if no acknowledged write
 //! lies between the two, apart from rule 6. That holds for an absent key too. It may always answer null.
 //!
-//! [`Level::LastWriterWins`]: the same, but DEL, UNLINK and GETDEL count as writes also when they find no value.
+//! [`Level::LastWriterWins`]: the same, but DEL, UNLINK and GETDEL count as writes also when they find no value, and
+//! an exact command may win over a blind write.
 //!
 //! [`Level::Sloppy`]: no value is invented, and refused writes leave nothing. A command never sees a later write of
 //! its connection. After an acknowledged write, a connection never sees a value that it had itself written or replaced

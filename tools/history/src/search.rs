@@ -426,10 +426,8 @@ impl<'a> Search<'a> {
 
     /// The alternatives to `won` in which another blind write beats the one that has just run.
     fn losses(&self, won: &[Version]) -> impl Iterator<Item = Vec<Version>> {
-        // Under last-writer-wins a delete is as blind as a SET.
-        let is_blind = |rival: &Version| {
-            self.key.is_blind(rival.writer) || self.key.rules.delete_always_writes && !rival.entry.is_present()
-        };
+        // Under last-writer-wins the clocks decide between all concurrent writes.
+        let is_blind = |rival: &Version| self.key.is_blind(rival.writer) || self.key.rules.delete_always_writes;
         let may_win = move |rival: &Version| is_blind(rival) && self.may_be_sibling(rival, won[0].writer);
         (1..won.len()).filter(move |position| may_win(&won[*position])).map(|position| {
             let mut lost = won.to_vec();

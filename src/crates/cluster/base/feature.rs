@@ -65,6 +65,8 @@ pub enum Feature {
     NumberedSettings,
     /// A value whose expiry gets extended stays until the GC horizon has passed that expiry (rule E7).
     RetainedValues,
+    /// A replica reports its promises to a plain write, whose second round can tell them from versions (rule S25).
+    PromiseReports,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,
-            Self::NumberedSettings | Self::RetainedValues => 11,
+            Self::NumberedSettings | Self::RetainedValues | Self::PromiseReports => 11,
         }
     }
 }

@@ -247,7 +247,7 @@ pub(crate) fn compose(
     let merged = &mut versions.context;
     let mut above = see(merged, write, seen);
     if ballot.is_none() && !bugs::CREATED_VALUE_HIDES_SET.is_on() {
-        // A round that this node has promised may create a value, which must not be newer than this write (rule S24).
+        // A round that this node has promised may create a value, which must not be newer than this write (rule S25).
         above = above.max(common.acceptor.highest_promise());
     }
     if merged.entries().len() >= CONTEXT_ENTRIES_MAX {

@@ -35,7 +35,7 @@ use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{Grant, quorum_size};
 use crate::paxos::drain::Drain;
 use crate::paxos::lease::end_write;
-use crate::replica::counts_as_owner;
+use crate::replica::{counts_as_owner, join_conflicts};
 
 /// The retry interval for assigning a dot, in microseconds.
 const STAMP_RETRY_US: u64 = 10_000;
@@ -419,7 +419,8 @@ impl Put {
         let (is_stored, is_durable) = match outcome {
             WriteOutcome::Stored { is_durable } => (true, is_durable),
             WriteOutcome::StoredBeside { is_durable, newest } => {
-                self.beside = self.beside.max(Some(newest));
+                let written = self.stamped.expect("it was checked").dot.clock;
+                self.beside = Some(join_conflicts(self.beside, newest, written));
                 (true, is_durable)
             }
             WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(context, from.0) => {

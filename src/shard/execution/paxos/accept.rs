@@ -45,7 +45,7 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     }
 }
 
-/// Whether a round follows a plain write that a Paxos write in flight or in doubt could still hide (rule S24).
+/// Whether a round follows a plain write that a Paxos write in flight or in doubt could still hide (rule S25).
 #[inline]
 fn must_supersede_unread(round: &Round) -> bool {
     let may_be_hidden = |task: &Task| matches!(task.job, Job::Resolve(conflict) if conflict.may_be_hidden());
@@ -230,7 +230,8 @@ impl<D: Disk> Execution<D> {
         round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
         let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let target = round.target();
-        let mut context = if replaces { sparing.unwrap_or_else(|| object.context()) } else { Context::default() };
+        let mut context =
+            if replaces { sparing.unwrap_or_else(|| object.context_to_replace()) } else { Context::default() };
         if must_fence || matches!(round.tasks[0].job, Job::Rewrite) {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
             let past = history_clock(self.engine(), core, target.key.partition, object);

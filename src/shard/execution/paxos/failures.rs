@@ -67,8 +67,11 @@ impl<D: Disk> Execution<D> {
         let only_replaces_intent = round.intent.is_some()
             && matches!(round.sent, Sent::NoChange)
             && !mutated(Mutation::IntentReplacementNotRepeated);
+        let only_follows_sets =
+            matches!(round.sent, Sent::NoChange) && round.tasks.iter().all(|task| matches!(task.job, Job::Resolve(_)));
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
-            || failure == Failure::InDoubt && (only_replaces_intent || matches!(first.job, Job::Cleanup(_)));
+            || failure == Failure::InDoubt
+                && (only_replaces_intent || only_follows_sets || matches!(first.job, Job::Cleanup(_)));
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }

@@ -12,10 +12,11 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_object::{Version, retention};
+use annulus_object::{Actor, Clock, Dot, SiblingRef, retention};
 
 use super::{Round, WriteSet};
 use crate::bugs;
+use crate::commands::data::{Version, version_of};
 use crate::commands::draft::Change;
 use crate::shard::core::Core;
 use crate::shard::execution::batch::CommitMode;
@@ -25,6 +26,33 @@ use crate::shard::execution::{Answers, Execution};
 
 /// A command is refused if so many preparatory writes have failed, or were replaced by other clients.
 const PREPARATIONS_MAX: u8 = 8;
+
+/// The preparatory writes for which a task has waited.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct Preparation {
+    count: u8,
+    /// The highest clock of the key before the last one.
+    above: Clock,
+    /// The dot of the last one, once it is committed.
+    dot: Option<Dot>,
+    /// The version that the task has found before the first one.
+    version: Version,
+}
+
+impl Preparation {
+    /// The version that WATCH compares, if the key has had no other write than the preparatory one.
+    pub(super) fn watched_version(&self, object: &ReadObject<'_>) -> Option<Version> {
+        let is_unchanged = object.siblings().map(|sibling| sibling.dot).eq([self.dot?]);
+        is_unchanged.then(|| self.version.clone())
+    }
+
+    /// Whether a version without a purge time is as good as a retained one. One that is newer than a preparatory write is,
+    /// because no GC horizon passes it before the extension has spread. So a stream of SETs does not starve the task.
+    fn is_followed_by(&self, version: &SiblingRef<'_>) -> bool {
+        let is_set_or_own = version.dot.actor != Actor::CLAIMS || self.dot == Some(version.dot);
+        version.ends_at_ms == 0 && version.dot.clock > self.above && is_set_or_own
+    }
+}
 
 /// Whether a round's change has to wait for a preparatory write.
 #[inline]
@@ -43,11 +71,12 @@ fn extends_purgeable_value(core: &Core, round: &Round, object: &ReadObject<'_>, 
     if old.expires_at_ms == 0 || (1..=old.expires_at_ms).contains(&new_ms) {
         return false;
     }
-    // A new version without a purge time is as good, because no GC horizon passes it before the extension has spread.
-    let is_new = round.tasks[0].stops.prepared_above.is_some_and(|above| old.dot.clock > above);
-    let stays = retention::outlives_expiry(old.ends_at_ms) || is_new && Version::of(&old).awaits_tombstone_gc();
-    // Under last-writer-wins every write stays until tombstone GC, and every delete writes a tombstone.
+    let stays = retention::outlives_expiry(old.ends_at_ms)
+        || round.tasks[0].preparation.as_ref().is_some_and(|preparation| preparation.is_followed_by(&old));
+    // Under last-writer-wins every write stays until tombstone GC, and every delete writes a tombstone. Beside unmerged
+    // values of DYN.PUT no expiry is extended, and a copy could drop one.
     !stays
+        && !object.awaits_merge()
         && !round.target().policy.is_lww()
         && !core.cluster.is_standalone()
         && core.cluster.view.routes.supports(Feature::RetainedValues)
@@ -65,10 +94,13 @@ impl<D: Disk> Execution<D> {
         object: &ReadObject<'_>,
         reach: Reach,
     ) {
-        let stops = &mut round.tasks[0].stops;
-        stops.preparations += 1;
-        stops.prepared_above = Some(object.highest());
-        if stops.preparations > PREPARATIONS_MAX {
+        let preparation = round.tasks[0].preparation.get_or_insert_with(|| {
+            let version = version_of(object.siblings(), object.now_ms);
+            Box::new(Preparation { count: 0, above: Clock::ZERO, dot: None, version })
+        });
+        preparation.count += 1;
+        preparation.above = object.highest();
+        if preparation.count > PREPARATIONS_MAX {
             self.release(core, &round);
             self.tasks.put_back(round.hash, round.tasks.split_off(1));
             self.fail_task(core, answers, &round.tasks[0], Failure::Busy);
@@ -83,5 +115,13 @@ impl<D: Disk> Execution<D> {
         self.tasks.put_back(round.hash, round.tasks);
         let unchanged = WriteSet { change: Change::None, value_dot: None, tree_map: None };
         self.commit(core, answers, rewrite, object, reach, unchanged);
+    }
+
+    /// Tells the task behind a preparatory write of its commit.
+    #[cold]
+    pub(super) fn on_preparation_written(&mut self, hash: u128, dot: Dot) {
+        if let Some(preparation) = self.tasks.of(hash).waiting.front_mut().and_then(|task| task.preparation.as_mut()) {
+            preparation.dot = Some(dot);
+        }
     }
 }

@@ -69,12 +69,13 @@ impl<D: Disk> Execution<D> {
             false => object.rewrite_keeping_siblings(),
         };
         let keeps_siblings = sparing.is_some();
-        let context = sparing.unwrap_or_else(|| object.context());
+        let context = sparing.unwrap_or_else(|| object.context_to_replace());
         let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {
             (Some(after), Some(id)) => {
-                let mut intent = Intent::new(id, round.target().key.bytes, object.context(), before, after).encode();
+                let mut intent =
+                    Intent::new(id, round.target().key.bytes, object.context_to_replace(), before, after).encode();
                 if round.precedes_checkpoint(&object) {
                     value::set_stable(&mut intent);
                 }

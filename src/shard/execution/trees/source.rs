@@ -40,6 +40,8 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) is_copy: bool,
     /// The version of the key while it is absent: see `execution::watches`.
     pub(in crate::shard::execution) generation: u32,
+    /// The version that WATCH compares in the place of the stored one, which is only a preparatory write.
+    pub(in crate::shard::execution) watched_version: Option<Box<Version>>,
     /// See [`Pagination::merges`].
     pub(in crate::shard::execution) merges: bool,
 }
@@ -58,6 +60,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             awaited_patch: None,
             is_copy: false,
             generation: 0,
+            watched_version: None,
             merges: false,
         }
     }
@@ -226,6 +229,9 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         if self.metadata()?.is_none() {
             // It is shorter than the version of any value.
             return Ok(Version::from_slice(&self.generation.to_be_bytes()));
+        }
+        if let Some(version) = &self.watched_version {
+            return Ok(Version::clone(version));
         }
         self.object.as_mut().map_or_else(|| self.key.version(), Source::version)
     }

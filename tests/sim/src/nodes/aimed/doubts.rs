@@ -79,7 +79,7 @@ impl World {
         Ok(())
     }
 
-    /// A value that a round in doubt has created must not hide a SET that arrived after the round's prepare (rule S24).
+    /// A value that a round in doubt has created must not hide a SET that arrived after the round's prepare (rule S25).
     pub(super) fn create_in_doubt(&mut self, random: &mut Random) -> Result<(), Violation> {
         for attempt in 0..ATTEMPTS {
             let key = format!("key{attempt}");

@@ -18,7 +18,7 @@ pub(super) const CREATIONS: [&str; 5] = [
 ];
 
 impl World {
-    /// An exact command that finds a key absent must not hide a concurrent SET (rule S24).
+    /// An exact command that finds a key absent must not hide a concurrent SET (rule S25).
     pub(super) fn create_beside_sets(&mut self, random: &mut Random) -> Result<(), Violation> {
         let delay_max = 20 * MILLISECOND;
         for number in 0..RACES {

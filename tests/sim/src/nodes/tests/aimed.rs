@@ -36,6 +36,47 @@ fn only_the_first_extension_of_an_expiry_takes_a_second_round() {
 }
 
 #[test]
+fn a_watched_multi_that_extends_an_expiry_does_not_abort_itself() {
+    let (mut world, clients) = cluster::<3>(1);
+    for (client, write) in clients.into_iter().zip(["SET k b EX 200", "SET k b", "EXPIRE k 200"]) {
+        world.ask(client, "DEL k; SET k a EX 100");
+        let reply = world.ask_last(client, &format!("WATCH k; MULTI; {write}; EXEC"));
+        assert!(reply.starts_with("*1 "), "{write}: {reply}");
+    }
+}
+
+/// How often GETDEL returns a token that a SET at another node writes at about the same time, for each delay between them.
+fn deliveries_of_tokens() -> Vec<usize> {
+    let (mut world, clients) = cluster::<3>(1);
+    let deliveries = |step: u64| {
+        let key = format!("key{step}");
+        let replicas = world.replicas_of(&key);
+        let (consumer, producer) = (clients[replicas[0]], clients[replicas[1]]);
+        world.network.links[replicas[1]].iter_mut().for_each(|link| {
+            link.slow_until = world.now + 10 * MILLISECOND;
+            link.slow_delay = 2 * MILLISECOND;
+        });
+        world.say(producer, &format!("SET {key} token"));
+        world.run_for(200 * step);
+        let mut polls = Vec::new();
+        while world.replies(producer).is_empty() {
+            world.say(consumer, &format!("GETDEL {key}"));
+            polls.extend(world.receive(consumer, 1));
+        }
+        polls.extend(world.ask(consumer, &format!("GETDEL {key}")));
+        polls.iter().filter(|reply| *reply == "$5 token").count()
+    };
+    (0..12).map(deliveries).collect()
+}
+
+#[test]
+fn a_set_that_a_poll_has_consumed_is_not_written_again() {
+    assert_eq!(deliveries_of_tokens(), [1; 12]);
+    let _on = annulus::deliberate_bug("consumed-set-repeated").unwrap().switch_on();
+    assert!(deliveries_of_tokens().contains(&2));
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_retained_value_is_absent_after_its_expiry_and_is_collected_later() {
     let (mut world, [client, ..]) = cluster::<3>(1);
