@@ -19,6 +19,7 @@ mod clients;
 mod collections;
 mod copies;
 mod cores;
+mod drains;
 mod faults;
 mod first_join;
 mod host;

@@ -12,6 +12,14 @@ pub const SEEDS: u64 = 60;
 
 /// Each bug that seeds must catch, and the flag of its workload. Scripted tests catch the other bugs.
 pub const AIMED: &[(&str, &str)] = &[
+    ("foundings-merge", "foundings"),
+    ("reads-are-never-sloppy", "sloppy-reads"),
+    ("sloppy-read-ignores-pr", "sloppy-reads"),
+    ("sloppy-read-passes-slow-replica", "sloppy-reads"),
+    ("ready-before-caught-up", "drains"),
+    ("lost-replicas-still-count", "drains"),
+    ("loss-goes-unnoticed", "drains"),
+    ("loss-is-not-stored", "drains"),
     ("clock-step-followed", "clock-jumps"),
     ("first-clock-trusted", "clock-jumps"),
     ("ballots-keep-first-clock", "clock-jumps"),

@@ -3,7 +3,6 @@
 //!
 //! The clients' history goes on through both, so its checker notices a lost write or a stale read.
 
-#[cfg(test)]
 pub(super) mod foundings;
 
 use super::machine::Machine;

@@ -27,6 +27,7 @@ mod monitor;
 mod notifications;
 mod own_writes;
 mod paxos;
+mod readiness;
 mod replication;
 mod scripted;
 mod service_level;

@@ -70,6 +70,14 @@ pub const WORKLOADS: &[Workload] = &[
         gates: NodeTally::stream_gates,
     },
     Workload {
+        flag: "foundings",
+        subject: "nodes that found their cluster a second time",
+        seeds: super::recovery::foundings::SEEDS,
+        world: |seed, options, _| World::with_second_founding(seed, options),
+        run: World::run_second_founding,
+        gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was compared".to_owned()) },
+    },
+    Workload {
         flag: "trees",
         subject: "large collections",
         seeds: TREE_SEEDS,
@@ -87,6 +95,14 @@ pub const WORKLOADS: &[Workload] = &[
         world: |seed, options, _| World::with_sloppy_reads(seed, options),
         run: World::run_sloppy_reads,
         gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no read was sloppy".to_owned()) },
+    },
+    Workload {
+        flag: "drains",
+        subject: "an orchestrator that replaces disks, and a forced loss of data",
+        seeds: super::drains::SEEDS,
+        world: |seed, options, _| World::with_drains(seed, options),
+        run: World::run_drains,
+        gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was checked".to_owned()) },
     },
 ];
 

@@ -4,9 +4,9 @@ use annulus::node::telemetry::metrics::Metric;
 
 use super::scripted::{LASTING, Outcome, cluster, cluster_with, three_nodes};
 use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::drains::SEEDS;
 use crate::nodes::machine::client_address;
 use crate::nodes::shape::Shape;
-use crate::nodes::drains::SEEDS;
 use crate::nodes::{Event, World};
 use crate::versions::RollingUpgrade;
 use crate::{Options, run};
