@@ -192,11 +192,13 @@ impl<'a> ReadObject<'a> {
     }
 
     /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's. A plain
-    /// tombstone may be all that is left of a SET whose expiry a write in doubt has extended (rule E7).
+    /// tombstone may be all that is left of a SET whose expiry a write in doubt has extended (rule E7). Such a SET covers
+    /// the Paxos writes up to its own clock (rule E9), unlike a plain delete.
     pub(super) fn has_value_to_delete(&self) -> bool {
+        let was_set = |dot: Dot| dot.actor != Actor::CLAIMS && self.covers(Dot::new(dot.clock, Actor::CLAIMS));
         self.siblings().any(|sibling| match sibling.value {
             Some(stored) => !value::is_hidden(stored),
-            None => sibling.dot.actor != Actor::CLAIMS && sibling.ends_at_ms == 0,
+            None => sibling.ends_at_ms == 0 && was_set(sibling.dot),
         })
     }
 
