@@ -23,6 +23,7 @@ use super::{documents, read};
 const NOT_RUN: &[(&str, &str)] = &[
     ("10.0.0.", "needs other machines"),
     ("--cluster shop-2", "needs the snapshots of a cluster; `recovery` runs it"),
+    ("forget loss", "needs a cluster that has lost data"),
     ("sudo ", "changes the machine"),
     ("rustup ", "changes the toolchain"),
     ("docker ", "needs a container engine"),
