@@ -105,11 +105,11 @@ fn siblings(world: &mut World, key: &str) -> String {
     reply.split(' ').skip(4).step_by(2).collect::<Vec<_>>().join(" ")
 }
 
-/// The values that are left after an APPEND in doubt on the siblings milk and bread, and an exact read at another node.
-/// `add_siblings` gets the key's replicas.
-fn siblings_after_doubt(add_siblings: impl Fn(&mut World, &str, &[usize])) -> String {
+/// The values that are left after an APPEND in doubt on the siblings milk and bread, and an exact read at another node, for
+/// several keys. `add_siblings` gets the key's replicas.
+fn siblings_after_doubt(add_siblings: impl Fn(&mut World, &str, &[usize])) -> Vec<String> {
     let (mut world, _) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
-    let left = (0..40).find_map(|attempt| {
+    let left = (0..60).filter_map(|attempt| {
         let key = format!("key{attempt}");
         let replicas = world.replicas_of(&key);
         add_siblings(&mut world, &key, &replicas);
@@ -120,7 +120,9 @@ fn siblings_after_doubt(add_siblings: impl Fn(&mut World, &str, &[usize])) -> St
         world.end_doubt().unwrap();
         Some(siblings(&mut world, &key))
     });
-    left.expect("an accept is cut off")
+    let left: Vec<String> = left.take(6).collect();
+    assert_eq!(left.len(), 6, "half of the accepts are cut off");
+    left
 }
 
 #[test]
@@ -135,9 +137,9 @@ fn a_change_in_doubt_replaces_all_values_of_dyn_put_or_none() {
         assert_eq!(siblings(world, key), "bread milk");
         world.run_for(50 * MILLISECOND);
     };
-    assert_eq!(siblings_after_doubt(beside_paxos_value), "bread+");
+    assert_eq!(siblings_after_doubt(beside_paxos_value), ["bread+"; 6]);
     let _on = annulus::deliberate_bug("read-supersedes-merge").unwrap().switch_on();
-    assert_eq!(siblings_after_doubt(beside_paxos_value), "bread");
+    assert!(siblings_after_doubt(beside_paxos_value).contains(&"bread".to_owned()));
 }
 
 #[test]
@@ -149,9 +151,10 @@ fn the_cleanup_of_an_intent_drops_no_value_of_dyn_put() {
         let intents = |world: &mut World| world.stored_versions(replicas[0], key).siblings.len();
         world.run_to("the intent", |world| intents(world) > 0).unwrap();
         add_sibling(world, replicas[0], key, "bread");
+        assert_eq!(world.receive(client, 4)[3], "*2 +OK :1");
     };
     let left = siblings_after_doubt(beside_intent);
-    assert!(["bread+", "bread milk"].contains(&left.as_str()), "{left}");
+    assert!(left.iter().all(|values| values == "bread+" || values == "bread milk"), "{left:?}");
     let _on = annulus::deliberate_bug("cleanup-supersedes-merge").unwrap().switch_on();
-    assert_eq!(siblings_after_doubt(beside_intent), "milk");
+    assert!(siblings_after_doubt(beside_intent).contains(&"milk".to_owned()));
 }

@@ -213,7 +213,7 @@ fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
 #[test]
 #[ignore = "slow"]
 fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
-    let commits = || {
+    let is_acknowledged_and_noticed = |change: &str| {
         let (mut world, _) = World::founded(three_nodes(), "k").unwrap();
         // No two clocks agree, so the writer's node keeps the one with which it starts.
         world.machines[2].clock.jump(world.now, 30_000);
@@ -222,12 +222,14 @@ fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
         let [watcher, writer] = [0, 1].map(|node| world.client(node, 0));
         world.ask_on(watcher, "WATCH @", "k");
         world.run_for(PURGED);
-        world.ask_on(writer, "MULTI; SET @ 1; DEL @; EXEC", "k");
-        world.commits(watcher)
+        let reply = world.ask_last(writer, change);
+        !reply.starts_with('-') && !world.commits(watcher)
     };
-    assert!(!commits());
+    for change in ["SET k 1 PX 1", "MULTI; SET k 1; DEL k; EXEC", "MULTI; INCR k; DEL k; EXEC"] {
+        assert!(is_acknowledged_and_noticed(change), "{change}");
+    }
     let _switched = switch(Some(Mutation::TombstoneEndsByOwnClock));
-    assert!(commits());
+    assert!(!is_acknowledged_and_noticed("SET k 1 PX 1"));
 }
 
 #[test]

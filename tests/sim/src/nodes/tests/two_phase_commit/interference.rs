@@ -203,10 +203,13 @@ fn a_superseded_write_in_doubt_takes_no_shown_value_along() {
     };
     assert_eq!(with_write_in_doubt(&["50"], roll_back), "50 20");
     let read = |stage: &mut Stage, stale: &str| {
-        // Beside a later tombstone, a transaction that reads the key writes it again.
         assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {stale}")).starts_with('-'));
         assert_eq!(stage.ask(1, AUDIT), "50 10");
     };
+    // A transaction that only reads leaves the siblings alone, so the INCR in doubt takes effect.
+    assert_eq!(with_write_in_doubt(&["40", "50"], read), "51 10");
+    // With this bug it writes the key again beside a later tombstone, which supersedes the INCR.
+    let _on = annulus::deliberate_bug("read-supersedes-merge").unwrap().switch_on();
     check("50 10", &[(Mutation::RewriteOmitsShownValue, "10")], || with_write_in_doubt(&["40", "50"], read));
 }
 
