@@ -122,6 +122,10 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
         };
         return Options { kinds, keeps_defaults: !OF_SETTINGS.contains(&mutation), ..whole };
     }
+    if mutation == Mutation::StampAfterDeadline {
+        // A write must wait for its dot until after its deadline. Other faults mostly end it earlier.
+        return Options { kinds: Kinds::of(&[Kind::Pause, Kind::Slow, Kind::SlowDisk]), ..options.clone() };
+    }
     let moves = Mutation::OF_MOVES.contains(&mutation);
     let kinds = if moves { options.kinds.with_moves() } else { options.kinds };
     let expires = options.expires || Mutation::OF_ENDS.contains(&mutation);
