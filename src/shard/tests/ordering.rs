@@ -60,7 +60,7 @@ fn in_a_cluster_only_the_named_commands_wait() {
         ("MULTI; INCR a; INCR b; EXEC; COPY a c", 0),
         ("MULTI; INCR a; SET b 1; EXEC; COPY a c", 0),
         ("MULTI; SET a 1; SET b 1; EXEC; COPY a c", 1),
-        ("DYN.CONSISTENCY TRANSACTIONS per-key; MULTI; SET a 1; SET b 1; EXEC; GET c; RESET", 0),
+        ("DYN.CONSISTENCY TRANSACTIONS per-key; MULTI; SET a 1; SET b 1; EXEC; GET c", 0),
         ("GET a; EVAL return(redis.call('INCR',KEYS[1])) 1 n; GET b", 0),
     ];
     for setup in ["PING", "CLIENT REPLY OFF"] {
