@@ -1,6 +1,7 @@
 //! Garbage collection of tombstones, expired versions, causal contexts and delivered hints.
 
 pub(crate) mod context_pruning;
+pub(crate) mod early_expiry;
 pub(crate) mod hint_watermark;
 pub(crate) mod horizon;
 pub(crate) mod pinned;
@@ -10,6 +11,7 @@ use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
 use crate::format::record::RecordRef;
 use crate::gc::context_pruning::PrunableContexts;
+use crate::gc::early_expiry::EarlyExpiries;
 use crate::gc::hint_watermark::HintWatermark;
 use crate::partitions::Partitions;
 
@@ -27,6 +29,7 @@ pub(crate) struct GcState {
     pub(crate) expiries_left: usize,
     /// See [`crate::Engine::pause_expiry`].
     pub(crate) is_expiry_paused: bool,
+    pub(crate) early_expiries: EarlyExpiries,
 }
 
 impl GcState {
@@ -39,6 +42,7 @@ impl GcState {
             passed_ms: 0,
             expiries_left: 0,
             is_expiry_paused: false,
+            early_expiries: EarlyExpiries::default(),
         }
     }
 

@@ -83,6 +83,7 @@ impl<D: Disk> Engine<D> {
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.enter_durable();
+        self.undo_early_expiries();
         // If there were too few event-loop iterations for the last tick's batches, catch up now.
         let missed = std::mem::replace(&mut self.gc.expiries_left, self.config.limits.expire_per_tick);
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
@@ -127,8 +128,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Stops or resumes expiry and purging in the background. A caller that doubts its clock stops them: a key that has
-    /// expired stays uncounted, even if the clock is then set back.
+    /// Stops or resumes expiry and purging in the background. A caller that doubts its clock stops them, so that no key
+    /// is reported as expired too early.
     pub fn pause_expiry(&mut self, is_paused: bool) {
         self.gc.is_expiry_paused = is_paused;
     }
@@ -171,7 +172,8 @@ impl<D: Disk> Engine<D> {
             self.report_removal(RemovalCause::Expired, partition, &entry, name);
         }
         if !self.config.is_alone || entry.has_siblings() {
-            self.keydir.side.note_expired(partition, hash);
+            let expires_at_ms = self.keydir.side.note_expired(partition, hash);
+            self.gc.early_expiries.note_expired(expires_at_ms);
             let updated = self.keydir.index.update(partition, hash, |entry| {
                 entry.flags = entry.flags.with(Flags::TOMBSTONE).with(Flags::EXPIRED);
             });

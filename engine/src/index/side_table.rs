@@ -436,17 +436,36 @@ impl SideTable {
         self.assert_counts();
     }
 
-    /// Marks a key as expired. It must have an unprocessed expiry time (asserted).
-    pub(crate) fn note_expired(&mut self, partition: u16, hash: IndexHash) {
+    /// Marks a key as expired, and returns its expiry time. That time must be unprocessed (asserted).
+    pub(crate) fn note_expired(&mut self, partition: u16, hash: IndexHash) -> u64 {
         let before = *self.table(partition).get(hash).expect("expiring keys have rows");
         assert!(before.is_expiring(), "a value expires once");
-        let mut now = before;
-        now.0[1] |= EXPIRED;
-        self.change_table(partition, |table| *table.get_mut(hash).expect("it was just seen") = now);
         self.expiring -= 1;
+        self.flip_expired(partition, before);
+        before.expires_at_ms()
+    }
+
+    /// Removes the mark of an expired key (asserted), which then waits for its expiry again.
+    pub(crate) fn note_unexpired(&mut self, partition: u16, hash: IndexHash) {
+        let before = *self.table(partition).get(hash).expect("expired keys have rows");
+        assert!(before.has(EXPIRED), "the key is marked as expired");
+        self.expiring += 1;
+        self.flip_expired(partition, before);
+    }
+
+    fn flip_expired(&mut self, partition: u16, before: Packed) {
+        let mut now = before;
+        now.0[1] ^= EXPIRED;
+        self.change_table(partition, |table| *table.get_mut(before.hash()).expect("it was just seen") = now);
         self.recount(partition, Some(before), Some(now));
         self.note_awaited(partition, now);
         self.assert_counts();
+    }
+
+    /// The keys of a partition that are marked as expired, although their expiry is after `now_ms`.
+    pub(crate) fn expired_after(&self, partition: u16, now_ms: u64) -> Vec<IndexHash> {
+        let rows = self.table(partition).iter_from(0);
+        rows.filter(|row| row.has(EXPIRED) && row.expires_at_ms() > now_ms).map(|row| row.hash()).collect()
     }
 
     /// Removes the key's row; returns whether there was one.

@@ -3,7 +3,7 @@
 use annulus::node::telemetry::metrics::Metric;
 
 use super::connections::integer;
-use super::scripted::{LASTING, cluster};
+use super::scripted::{LASTING, Outcome, cluster};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::machine::node_id;
@@ -42,6 +42,24 @@ fn all_nodes_follow_a_majority_that_steps_back() {
     for client in clients {
         assert!(integer(&world.ask_last(client, "TTL k")) > 86_400);
     }
+}
+
+#[test]
+fn keys_that_seemed_expired_at_a_start_are_counted_again_and_expire_later() -> Outcome {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    for key in 0..40 {
+        world.ask(client, &format!("SET k{key} v EX 3600"));
+    }
+    world.run_for(SECOND);
+    world.restart_with_clock_step(1, DAY_MS)?;
+    world.heal()?;
+    world.run_for(2 * SECOND);
+    for node in 0..3 {
+        assert_eq!(world.script(node, "DBSIZE")?, ":40");
+        assert_eq!(world.node(node).metrics.sum(Metric::Keys), 40, "n{node}");
+    }
+    [0, 2].into_iter().for_each(|node| world.machines[node].clock.jump(world.now, DAY_MS));
+    world.run_to("the expiries", |world| world.node(1).metrics.sum(Metric::Keys) == 0)
 }
 
 #[test]
