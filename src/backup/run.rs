@@ -37,6 +37,9 @@ pub(crate) struct Run<'a> {
     scrub: Scrub,
     /// The last run, if it has keys and names no members, as in release 37082b4a.
     unproven: Option<Manifest>,
+    /// The unfinished runs before this one. Their checkpoints tell their layers from those of a lost manifest until this run
+    /// has written a newer manifest.
+    unfinished: Vec<RunId>,
     /// The first partition that no worker has taken.
     next: AtomicUsize,
     progress: Mutex<Progress>,
@@ -87,10 +90,13 @@ impl<'a> Run<'a> {
         let is_usable = |saved: &Manifest| {
             is_own(saved) && saved.run.began_ms > last_ms && check_time(saved.ended_ms, id.began_ms).is_ok()
         };
-        let resumed = match mode {
-            RunMode::Incremental => Checkpoint::list(store)?.into_iter().filter_map(|it| it.manifest).rfind(is_usable),
-            RunMode::Full | RunMode::Forced => None,
+        let checkpoints = match mode {
+            RunMode::Incremental => Checkpoint::list(store)?,
+            RunMode::Full | RunMode::Forced => Vec::new(),
         };
+        let marks = checkpoints.iter().filter(|checkpoint| checkpoint.manifest.is_none());
+        let mut unfinished: Vec<RunId> = marks.map(|checkpoint| checkpoint.run).filter(|run| *run < id).collect();
+        let resumed = checkpoints.into_iter().filter_map(|checkpoint| checkpoint.manifest).rfind(is_usable);
         let resumed_run = resumed.as_ref().map(|saved| saved.run);
         let (partitions, scrub_next) = match resumed.or(last) {
             Some(base) => (base.partitions, base.scrub_next),
@@ -102,12 +108,14 @@ impl<'a> Run<'a> {
         if let Some(run) = resumed_run {
             tracing::info!(%run, "a backup resumes an unfinished run");
             if progress.save(store, id.began_ms) {
-                warn_of_leftovers(Checkpoint::delete(store, run));
+                warn_of_leftovers(Checkpoint::begin(store, run));
             }
+            unfinished.push(run);
         } else if let Err(error) = Checkpoint::begin(store, id) {
             tracing::warn!(%error, "a backup's checkpoint cannot be written");
         }
-        Ok(Self { store, id, mode, scrub, unproven, next: AtomicUsize::new(0), progress: Mutex::new(progress) })
+        let (next, progress) = (AtomicUsize::new(0), Mutex::new(progress));
+        Ok(Self { store, id, mode, scrub, unproven, unfinished, next, progress })
     }
 
     /// A last run without members is this cluster's if this node is older than that run, or if both have the same version
@@ -178,7 +186,11 @@ impl<'a> Run<'a> {
         match result {
             Err(_) if progress.done > 0 => _ = progress.save(self.store, now_ms),
             Err(_) if progress.has_saved || has_leftovers => {}
-            _ => warn_of_leftovers(Checkpoint::delete(self.store, self.id)),
+            Err(_) => warn_of_leftovers(Checkpoint::delete(self.store, self.id)),
+            Ok(_) => {
+                let mut runs = self.unfinished.iter().chain([&self.id]);
+                warn_of_leftovers(runs.try_for_each(|run| Checkpoint::delete(self.store, *run)));
+            }
         }
         result
     }

@@ -3,6 +3,7 @@
 use super::store::{Injected, State};
 use super::*;
 use crate::backup::layer::Layer;
+use crate::backup::manifest::Checkpoint;
 use crate::backup::salvage::Salvage;
 use crate::node::slot;
 
@@ -176,12 +177,29 @@ fn failed_runs_upload_each_partition_once() {
     scene.state().refused = Some("data/00001");
     for _ in 0..3 {
         scene.run().unwrap_err();
-        assert_eq!(scene.leftovers().len(), 3, "one layer and one checkpoint");
+        let layers = scene.leftovers().into_iter().filter(|name| name.starts_with("data"));
+        assert_eq!(layers.count(), 2, "the two objects of one layer");
         scene.backups.now_ms += DAY_MS - 9;
     }
     scene.state().refused = Some("data/00000");
     let run = scene.run().unwrap().run;
     assert!(scene.restores_equal(Some(run)) && scene.leftovers().is_empty());
+}
+
+#[test]
+fn a_resumed_run_whose_layers_are_replaced_is_no_lost_manifest() {
+    let mut scene = Scene::new(1, 0);
+    scene.state().refused = Some("data/00001");
+    for _ in 0..4 {
+        // So many changes outweigh the base, which the next run therefore replaces.
+        scene.change(200);
+        scene.run().unwrap_err();
+        assert_eq!(Manifest::lost(&scene.backups.store).unwrap(), []);
+        scene.backups.now_ms += 60_000;
+    }
+    scene.state().refused = None;
+    scene.run().unwrap();
+    assert!(Checkpoint::list(&scene.backups.store).unwrap().is_empty());
 }
 
 #[test]
