@@ -4,7 +4,8 @@
 //! A node that has caught up stays ready. Otherwise the removal of one member, whose partitions all others then bootstrap,
 //! would take every node out of the load balancer.
 //!
-//! Invariant: a node does not wait for a member that is down, because that one may be started only once this one is ready.
+//! Invariant: a node waits for a member that is down only while a live member has data that this node has lost. Clients can
+//! use that member, so waiting never leaves a cluster that could serve without a ready node.
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Role};
@@ -35,6 +36,9 @@ impl<H: Host> Control<H> {
         if holdings.can_catch_up(|node| self.is_down(node)) {
             return Some("it bootstraps partitions from the other replicas");
         }
+        if holdings.has_lost_what_others_keep(|node| self.is_down(node)) {
+            return Some("it has lost data, and cannot finish its bootstrap while a member is down");
+        }
         if role == Role::Joining {
             return None;
         }
@@ -45,7 +49,7 @@ impl<H: Host> Control<H> {
             return Some("other members deliver the writes that it has missed");
         }
         let serves = self.node.phase() == Phase::Ready && !self.awaits_map && health.cut_off_since_ms.is_none();
-        if serves && is_ring_current && !holdings.serves_partial() {
+        if serves && is_ring_current && !holdings.serves_lost_replica() {
             self.has_caught_up = true;
             tracing::info!("this node has caught up");
         }

@@ -90,6 +90,11 @@ impl ReplicaStates {
         self.all().any(|partition| self.said_of(partition, self.own).is_some_and(State::is_any))
     }
 
+    /// Whether this node's replica of a partition is partial because it has lost the data.
+    pub(super) fn has_lost(&self, partition: PartitionId) -> bool {
+        self.holder(partition, self.own).is_some_and(|holder| self.has_mark(holder))
+    }
+
     fn holder(&self, partition: PartitionId, node: NodeId) -> Option<&Holder> {
         self.partitions[usize::from(partition)].holders.iter().find(|holder| holder.node == node)
     }

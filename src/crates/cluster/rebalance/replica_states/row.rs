@@ -29,6 +29,14 @@ pub struct Row {
     pub standing: PartitionState,
 }
 
+impl Row {
+    /// The number of complete serving replicas on nodes that are not gone.
+    fn complete_replicas(&self, is_gone: impl Fn(NodeId) -> bool) -> usize {
+        let complete = self.seats.iter().enumerate().filter(|(position, _)| self.standing.whole >> position & 1 == 1);
+        complete.filter(|(_, node)| !is_gone(**node)).count()
+    }
+}
+
 impl ReplicaStates {
     /// Computes the routing information of a partition.
     #[must_use]
@@ -106,24 +114,29 @@ impl ReplicaStates {
         peers
     }
 
-    /// The rows of the partitions in which this node serves as a partial replica.
-    fn partial_rows(&self) -> impl Iterator<Item = Row> {
+    /// The partitions in which this node serves as a partial replica, and their rows.
+    fn partial_rows(&self) -> impl Iterator<Item = (PartitionId, Row)> {
         let partial = self.all().filter(|partition| self.own_state(*partition) == State::Part);
-        partial.map(|partition| self.row(partition)).filter(|row| row.seats.contains(&self.own))
+        partial.map(|partition| (partition, self.row(partition))).filter(|(_, row)| row.seats.contains(&self.own))
     }
 
-    /// Whether a partition has fewer complete replicas than it should, because this node's is partial.
+    /// Whether this node serves a partition whose data it has lost.
     #[must_use]
-    pub fn serves_partial(&self) -> bool {
-        self.partial_rows().next().is_some()
+    pub fn serves_lost_replica(&self) -> bool {
+        self.partial_rows().any(|(partition, _)| self.has_lost(partition))
     }
 
-    /// Whether the bootstrap of such a partition can end without the nodes that are gone.
+    /// Whether a node that is not gone has a complete replica of such a partition.
+    #[must_use]
+    pub fn has_lost_what_others_keep(&self, is_gone: impl Fn(NodeId) -> bool) -> bool {
+        self.partial_rows().any(|(partition, row)| self.has_lost(partition) && row.complete_replicas(&is_gone) > 0)
+    }
+
+    /// Whether the bootstrap of a partition that this node serves can end without the nodes that are gone.
     #[must_use]
     pub fn can_catch_up(&self, is_gone: impl Fn(NodeId) -> bool) -> bool {
-        self.partial_rows().any(|row| {
-            let complete = row.seats.iter().enumerate().filter(|(position, _)| row.standing.whole >> position & 1 == 1);
-            complete.filter(|(_, node)| !is_gone(**node)).count() >= enough(row.seats.len())
+        self.partial_rows().any(|(_, row)| {
+            row.complete_replicas(&is_gone) >= enough(row.seats.len())
                 || !row.seats.iter().chain(&row.guests).chain(&row.ghosts).any(|node| is_gone(*node))
         })
     }

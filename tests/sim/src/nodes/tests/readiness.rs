@@ -57,6 +57,23 @@ fn a_node_does_not_wait_for_a_member_that_is_started_after_it() -> Outcome {
 }
 
 #[test]
+fn an_empty_node_is_not_ready_while_a_member_that_is_down_holds_up_its_bootstrap() -> Outcome {
+    let (mut world, _) = cluster::<3>(1);
+    world.run_to_readiness(0)?;
+    world.halt(2);
+    world.crash(1, 10 * MILLISECOND, false);
+    world.machines[1].replace_disk();
+    for _ in 0..150 {
+        world.run_for(100 * MILLISECOND);
+        assert!(!world.is_ready(1), "only n0 has the data");
+    }
+    assert!(world.is_ready(0));
+    world.after(0, Event::Start(2));
+    (0..3).try_for_each(|node| world.run_to_readiness(node))?;
+    world.expect_loss(false)
+}
+
+#[test]
 fn the_members_stay_ready_while_they_replace_a_removed_one() -> Outcome {
     let (mut world, _) = World::founded(Shape { founders: 4, machines: 4, ..three_nodes() }, "k")?;
     world.run_for(SECOND);
