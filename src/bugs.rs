@@ -19,7 +19,7 @@ pub(crate) const EXPIRED_SET_HIDES_NOTHING: Bug = Bug::new("expired-set-hides-no
 /// A SET's second round writes nothing if it finds no other value, so a Paxos write in doubt can hide that SET later.
 pub(crate) const SECOND_ROUND_WRITES_NOTHING: Bug = Bug::new("second-round-writes-nothing");
 
-/// A SET's second round repeats it after a mere promise, although a command has already read and deleted its value.
+/// A SET's second round repeats it, although a command has already read and deleted its value.
 pub(crate) const CONSUMED_SET_REPEATED: Bug = Bug::new("consumed-set-repeated");
 
 /// An expiry is extended although its value is not retained, so an extension in doubt can undo a later DEL.

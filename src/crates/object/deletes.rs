@@ -5,7 +5,7 @@
 //! adds each entry of that context once more, under a *marker*: an actor that is derived from the entry's actor, and never
 //! writes. Markers are merged and pruned like all other entries, and older releases carry them along.
 //!
-//! A Paxos write records in the same way that it replaces a SET which a Paxos value has hidden (rule S25).
+//! A Paxos write records in the same way whether a SET that it replaces was the key's value or was hidden (rule S25).
 //!
 //! Invariant: [`Context::was_deleted`] holds only for a dot that the client of some delete has seen.
 
@@ -19,6 +19,8 @@ const UP_TO: u64 = 0x9e37_79b9_7f4a_7c15;
 const EXACTLY: u64 = 0xbf58_476d_1ce4_e5b9;
 /// The kind of marker that stands for the last write of an actor that was replaced while it was hidden.
 const HIDDEN: u64 = 0x94d0_49bb_1331_11eb;
+/// The kind of marker that stands for the last write of an actor that a Paxos round has read as the key's value.
+const SHOWN: u64 = 0xd6e8_feb8_6659_fd93;
 
 fn marker(actor: Actor, kind: u64) -> Actor {
     Actor::from_raw(MARKER_PREFIX | actor.raw().wrapping_mul(kind) >> 16)
@@ -47,15 +49,37 @@ impl Context {
 
     /// Records that a write is replaced although no command has seen its value. It records nothing if the context would get too long.
     pub fn record_hidden(&mut self, write: Dot) {
-        if self.entries().len() + 2 < CONTEXT_ENTRIES_MAX {
-            self.insert(Dot::new(write.clock, marker(write.actor, HIDDEN)));
-        }
+        self.record(write, HIDDEN);
     }
 
     /// Whether that was recorded of this write, or of a later one of its actor.
     #[must_use]
     pub fn was_hidden(&self, write: Dot) -> bool {
         self.clock_of(marker(write.actor, HIDDEN)) >= Some(write.clock)
+    }
+
+    /// Records that a write is replaced after a Paxos round has read it as the key's value. It records nothing if the context
+    /// would get too long.
+    pub fn record_shown(&mut self, write: Dot) {
+        self.record(write, SHOWN);
+    }
+
+    /// Whether that was recorded of this write, or of a later one of its actor.
+    #[must_use]
+    pub fn was_shown(&self, write: Dot) -> bool {
+        self.clock_of(marker(write.actor, SHOWN)) >= Some(write.clock)
+    }
+
+    fn record(&mut self, write: Dot, kind: u64) {
+        if self.entries().len() + 2 < CONTEXT_ENTRIES_MAX {
+            self.insert(Dot::new(write.clock, marker(write.actor, kind)));
+        }
+    }
+
+    /// Like [`Context::includes`], without the markers of `other`, which stand for no write.
+    #[must_use]
+    pub fn includes_writes(&self, other: &Context) -> bool {
+        other.floor() <= self.floor() && other.last_writes().all(|dot| self.covers(dot))
     }
 
     /// Whether a recorded delete has seen this write. The floor proves nothing here.
@@ -123,6 +147,19 @@ mod tests {
         recorded.record_delete(&context_of(&[seen]), Some(own));
         assert_eq!(recorded, stored);
         assert!(stored.was_deleted(seen) && stored.was_deleted(own));
+    }
+
+    #[test]
+    fn the_markers_of_a_set_keep_their_meaning_and_are_no_writes() {
+        let set = Dot::new(Clock::from_raw(5).unwrap(), Actor::from_raw(1));
+        let mut recorded = Context::default();
+        recorded.record_hidden(set);
+        assert!(recorded.was_hidden(set) && !recorded.was_shown(set));
+        recorded.record_shown(set);
+        let actors = recorded.entries().iter().map(|(actor, _)| actor.raw());
+        assert!(actors.eq([0xffff_94d0_49bb_1331, 0xffff_d6e8_feb8_6659]));
+        assert!(Context::default().includes_writes(&recorded));
+        assert!(!recorded.includes_writes(&context_of(&[set])));
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl Clock {
     }
 
     /// The clock before it, or zero.
-    pub(crate) const fn previous(self) -> Clock {
+    pub const fn previous(self) -> Clock {
         Clock(self.0.saturating_sub(1))
     }
 

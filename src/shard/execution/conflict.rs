@@ -18,16 +18,21 @@ pub(super) struct Conflict {
 impl Conflict {
     /// Whether the write must be made again, given the birth of the key's value. That value may be older than the
     /// write. If there is none, a command may have deleted the write while an older value hid it. After a mere promise
-    /// the context says so, and a write that a command has read and deleted is not made twice.
+    /// the context says so. A write that a round has read as the key's value is not made twice.
     pub(super) fn is_lost(&self, object: &ReadObject<'_>, birth: Option<Dot>) -> bool {
+        let context = object.context_to_replace();
+        // Both are recorded if the round that has read the write ended in doubt, and a later one found the write hidden.
+        let was_hidden = context.was_hidden(self.own.dot);
+        if context.was_shown(self.own.dot) && !was_hidden && !bugs::CONSUMED_SET_REPEATED.is_on() {
+            return false;
+        }
+        let is_promise = self.newest.actor == Actor::PROMISED;
         let is_lost = match birth {
             Some(birth) => !object.is_born_of(birth, self.own.dot) && birth.clock <= self.newest.clock,
-            None if self.newest.actor == Actor::PROMISED && !bugs::CONSUMED_SET_REPEATED.is_on() => false,
+            None if is_promise && !bugs::CONSUMED_SET_REPEATED.is_on() => false,
             None => self.own.dot.clock <= self.newest.clock,
         };
-        let was_hidden =
-            || self.newest.actor == Actor::PROMISED && object.context_to_replace().was_hidden(self.own.dot);
-        (is_lost || was_hidden()) && !mutated(Mutation::HiddenSetStays)
+        (is_lost || is_promise && was_hidden) && !mutated(Mutation::HiddenSetStays)
     }
 
     /// Whether one of those versions may be newer than the write.

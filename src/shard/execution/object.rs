@@ -22,6 +22,7 @@ use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::{Change, Metadata, SiblingValues, Source, Value, rivals_among};
+use crate::shard::core::Core;
 
 /// The expiry of a value that a FLUSHALL or an eviction has removed.
 const REMOVED_MS: u64 = 1;
@@ -163,7 +164,7 @@ impl<'a> ReadObject<'a> {
         self.view.map(|view| view.context().to_context()).unwrap_or_default()
     }
 
-    /// The same for a Paxos write. It records the SETs that a Paxos value hides, so that their second rounds repeat them (rule S25).
+    /// The same for a round's write. It records the SETs that a Paxos value hides, so that their second rounds repeat them (rule S25).
     #[inline]
     pub(super) fn context_to_replace(&self) -> Context {
         let mut context = self.context();
@@ -171,13 +172,22 @@ impl<'a> ReadObject<'a> {
             && let Some(shown) = self.shown
             && shown.dot.actor == Actor::CLAIMS
         {
-            let is_set = |sibling: &SiblingRef<'_>| {
-                let is_plain = sibling.dot.actor != Actor::CLAIMS && !sibling.dot.actor.is_versioned();
-                is_plain && sibling.value.is_some() && sibling.value_dot.is_none() && !is_deferred(sibling)
-            };
             for hidden in self.siblings().filter(is_set).filter(|set| set.dot != shown.made_by()) {
                 context.record_hidden(hidden.dot);
             }
+        }
+        context
+    }
+
+    /// The same after a prepare in a cluster. It also records that a SET has taken effect, so that its second round does not
+    /// repeat it. That holds even if this write ends in doubt: the prepare has put the SET on a majority.
+    #[inline]
+    pub(super) fn context_after_prepare(&self, core: &Core) -> Context {
+        let mut context = self.context_to_replace();
+        if let Some(set) = self.shown.filter(is_set)
+            && !core.cluster.is_standalone()
+        {
+            context.record_shown(set.dot);
         }
         context
     }
@@ -192,13 +202,14 @@ impl<'a> ReadObject<'a> {
     }
 
     /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's. A plain
-    /// tombstone may be all that is left of a SET whose expiry a write in doubt has extended (rule E7). Such a SET covers
-    /// the Paxos writes up to its own clock (rule E9), unlike a plain delete.
+    /// tombstone does not stop a Paxos write in doubt, and may be all that is left of a SET whose expiry such a write has
+    /// extended (rule E7). Only that of a blind delete does: it covers the Paxos writes up to just below its clock (rule E9).
     pub(super) fn has_value_to_delete(&self) -> bool {
-        let was_set = |dot: Dot| dot.actor != Actor::CLAIMS && self.covers(Dot::new(dot.clock, Actor::CLAIMS));
+        let covers_rounds_to = |clock| self.covers(Dot::new(clock, Actor::CLAIMS));
+        let is_blind_delete = |dot: Dot| covers_rounds_to(dot.clock.previous()) && !covers_rounds_to(dot.clock);
         self.siblings().any(|sibling| match sibling.value {
             Some(stored) => !value::is_hidden(stored),
-            None => sibling.ends_at_ms == 0 && was_set(sibling.dot),
+            None => sibling.dot.actor != Actor::CLAIMS && sibling.ends_at_ms == 0 && !is_blind_delete(sibling.dot),
         })
     }
 
@@ -254,6 +265,13 @@ impl<'a> ReadObject<'a> {
             Change::SetAndDelete => Some(Write::DELETE),
         }
     }
+}
+
+/// Whether a sibling is the value of a plain SET.
+#[inline]
+fn is_set(sibling: &SiblingRef<'_>) -> bool {
+    let is_plain = sibling.dot.actor != Actor::CLAIMS && !sibling.dot.actor.is_versioned();
+    is_plain && sibling.value.is_some() && sibling.value_dot.is_none() && !is_deferred(sibling)
 }
 
 #[inline]

@@ -17,6 +17,7 @@
 //!
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
+use annulus_object::keyspace::Conflicts;
 use annulus_object::value::or_map::{self, Changes, Joined};
 use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{
@@ -229,7 +230,8 @@ pub(crate) fn compose(
     let deletes_live_value =
         write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(context.now.unix_ms));
     // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
-    let is_lww = context.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
+    let policy = context.routes.keyspaces().policy(write.key.bytes);
+    let is_lww = policy.is_lww() && !mutated(Mutation::LwwTombstoneEnds);
     // A reader takes any plain tombstone with a purge time for a value that has expired (rule E8).
     let may_end = context.routes.supports(Feature::PurgeTimes)
         && (ballot.is_some() || is_new_value)
@@ -242,8 +244,10 @@ pub(crate) fn compose(
         && !is_lww
         && context.routes.supports(Feature::RetainedValues)
         && must_be_retained(versions, write, &stays);
-    let is_expiring_set =
-        write.context.is_none() && is_new_value && write.wanted.expires_at_ms != 0 && !is_versioned && !is_lww;
+    let is_blind = write.context.is_none() && !is_versioned;
+    // In a cart, a delete removes only what it has seen.
+    let is_plain_delete = ballot.is_none() && write.wanted.value.is_none() && policy.conflicts != Conflicts::Merge;
+    let deleted_set = if is_plain_delete { newest_replaced_set(&versions.siblings, &stays) } else { None };
     let merged = &mut versions.context;
     let mut above = see(merged, write, seen);
     if ballot.is_none() && !bugs::CREATED_VALUE_HIDES_SET.is_on() {
@@ -311,13 +315,21 @@ pub(crate) fn compose(
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(context.now, ends_at_ms))),
     };
-    if is_expiring_set
+    // A Paxos write in doubt may carry the replaced value on, and would show it once no SET hides it (rule E9).
+    let covered_rounds = if is_blind && is_new_value && expires_at_ms != 0 {
+        Some(dot.clock)
+    } else if is_blind && is_plain_delete {
+        Some(dot.clock.previous())
+    } else {
+        deleted_set
+    };
+    if let Some(clock) = covered_rounds
         && ends_at_ms == 0
+        && !is_lww
         && merged.entries().len() < CONTEXT_ENTRIES_MAX
         && !bugs::DOUBT_OUTLIVES_SET.is_on()
     {
-        // A Paxos write in doubt may carry the replaced value on, and would show it after tombstone GC (rule E9).
-        merged.insert(Dot::new(dot.clock, Actor::CLAIMS));
+        merged.insert(Dot::new(clock, Actor::CLAIMS));
     }
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
@@ -343,6 +355,16 @@ pub(crate) fn compose(
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
 }
 
+/// The clock of the newest plain SET that a write replaces. A rewrite outside Paxos is none: its purge time holds its birth.
+fn newest_replaced_set(siblings: &[Version], stays: &[Dot]) -> Option<Clock> {
+    let is_set = |version: &&Version| {
+        let is_plain = version.dot.actor != Actor::CLAIMS && !version.dot.actor.is_versioned();
+        is_plain && !version.deletes && (version.ends_at_ms == 0 || !version.awaits_tombstone_gc())
+    };
+    let replaced = siblings.iter().filter(|version| !stays.contains(&version.dot));
+    replaced.filter(is_set).map(|version| version.dot.clock).max()
+}
+
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.
 fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
     let is_copy = |image: Write<'_>| image.value.is_some() && original_of(&image, sibling.dot) == Some(original);
@@ -362,7 +384,7 @@ fn original_of(write: &Write<'_>, dot: Dot) -> Option<Dot> {
 fn must_be_retained(versions: &Versions, write: &WriteRef<'_>, stays: &[Dot]) -> bool {
     let mut replaced = versions.siblings.iter().filter(|version| !stays.contains(&version.dot));
     let is_copy = || original_of(&write.wanted, Dot::new(Clock::MAX, Actor::CLAIMS)).is_some();
-    let covers_more = write.context.is_some_and(|seen| !versions.context.includes(seen));
+    let covers_more = write.context.is_some_and(|seen| !versions.context.includes_writes(seen));
     write.wanted.value.is_some()
         && (replaced.any(|version| retention::recorded_expiry(version.ends_at_ms).is_some())
             || covers_more && is_copy())
@@ -418,7 +440,7 @@ fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, st
     if write.wanted.value.is_some() && write.wanted.expires_at_ms == 0 {
         return Replaced::Stays;
     }
-    let is_unseen = |context: &Context| !versions.context.includes(context);
+    let is_unseen = |context: &Context| !versions.context.includes_writes(context);
     let replaces_unseen = is_unseen(seen) || write.context.is_some_and(is_unseen);
     if replaces_unseen && !mutated(Mutation::EndsOfUnseen) {
         return Replaced::Stays;

@@ -230,8 +230,12 @@ impl<D: Disk> Execution<D> {
         round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
         let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let target = round.target();
-        let mut context =
-            if replaces { sparing.unwrap_or_else(|| object.context_to_replace()) } else { Context::default() };
+        let mut context = match sparing {
+            _ if !replaces => Context::default(),
+            Some(sparing) => sparing,
+            None if round.mode == CommitMode::Paxos => object.context_after_prepare(core),
+            None => object.context_to_replace(),
+        };
         if must_fence || matches!(round.tasks[0].job, Job::Rewrite) {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
             let past = history_clock(self.engine(), core, target.key.partition, object);

@@ -35,21 +35,37 @@ pub(in crate::shard::execution) struct Preparation {
     above: Clock,
     /// The dot of the last one, once it is committed.
     dot: Option<Dot>,
-    /// The version that the task has found before the first one.
+    /// The version that the task has found before the first one, and the value of that version.
     version: Version,
+    value: Option<ValueId>,
+}
+
+/// A value and its expiry. Copies that change neither have the same id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ValueId {
+    origin: Dot,
+    expires_at_ms: u64,
+}
+
+impl ValueId {
+    fn of(sibling: SiblingRef<'_>) -> Self {
+        Self { origin: sibling.value_dot_of_copy(), expires_at_ms: sibling.expires_at_ms }
+    }
 }
 
 impl Preparation {
-    /// The version that WATCH compares, if the key has had no other write than the preparatory one.
+    /// The version that WATCH compares, if the key has only been copied since: by the preparatory write, or by a round that
+    /// changed nothing.
     pub(super) fn watched_version(&self, object: &ReadObject<'_>) -> Option<Version> {
-        let is_unchanged = object.siblings().map(|sibling| sibling.dot).eq([self.dot?]);
+        let is_unchanged = object.siblings().count() == 1 && ValueId::of(object.visible()?) == self.value?;
         is_unchanged.then(|| self.version.clone())
     }
 
     /// Whether a version without a purge time is as good as a retained one. One that is newer than a preparatory write is,
     /// because no GC horizon passes it before the extension has spread. So a stream of SETs does not starve the task.
     fn is_followed_by(&self, version: &SiblingRef<'_>) -> bool {
-        let is_set_or_own = version.dot.actor != Actor::CLAIMS || self.dot == Some(version.dot);
+        let is_set = version.dot.actor != Actor::CLAIMS && !version.dot.actor.is_versioned();
+        let is_set_or_own = is_set || self.dot == Some(version.dot);
         version.ends_at_ms == 0 && version.dot.clock > self.above && is_set_or_own
     }
 }
@@ -96,7 +112,8 @@ impl<D: Disk> Execution<D> {
     ) {
         let preparation = round.tasks[0].preparation.get_or_insert_with(|| {
             let version = version_of(object.siblings(), object.now_ms);
-            Box::new(Preparation { count: 0, above: Clock::ZERO, dot: None, version })
+            let value = object.visible().map(ValueId::of);
+            Box::new(Preparation { count: 0, above: Clock::ZERO, dot: None, version, value })
         });
         preparation.count += 1;
         preparation.above = object.highest();

@@ -69,7 +69,7 @@ impl<D: Disk> Execution<D> {
             false => object.rewrite_keeping_siblings(),
         };
         let keeps_siblings = sparing.is_some();
-        let context = sparing.unwrap_or_else(|| object.context_to_replace());
+        let context = sparing.unwrap_or_else(|| object.context_after_prepare(core));
         let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {

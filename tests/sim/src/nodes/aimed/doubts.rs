@@ -25,7 +25,13 @@ const REWRITES: [&str; 4] = [
     "MULTI; APPEND $k +; PERSIST $k; EXEC",
 ];
 /// Commands after which the key must end up absent.
-const SUCCESSORS: [&str; 2] = ["SET $k new PX 300", "DEL $k"];
+const SUCCESSORS: [&str; 5] = [
+    "SET $k new PX 300",
+    "DEL $k",
+    "MULTI; SET $k new; DEL $k; EXEC",
+    "SET $k new; SET $k gone PXAT 1",
+    "SET $k new; DYN.DEL $k",
+];
 
 impl World {
     /// Sends a command to a node, and may cut that node off just before its accept. Returns whether it has.

@@ -7,12 +7,13 @@ use super::scripted::{cluster, cluster_with};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::aimed::SEEDS;
+use crate::seeds::{Consumer, Random};
 use crate::{Options, run};
 
 #[test]
 #[ignore = "slow"]
 fn every_aimed_case_is_clean() {
-    for seed in SEEDS.take(48) {
+    for seed in SEEDS.take(120) {
         assert_eq!(run(seed, &Options::whole_nodes()).violation, None, "seed {seed}");
     }
 }
@@ -45,35 +46,80 @@ fn a_watched_multi_that_extends_an_expiry_does_not_abort_itself() {
     }
 }
 
-/// How often GETDEL returns a token that a SET at another node writes at about the same time, for each delay between them.
-fn deliveries_of_tokens() -> Vec<usize> {
+#[test]
+fn one_of_two_watched_multis_that_extend_an_expiry_succeeds() {
+    let (mut world, clients) = cluster::<3>(1);
+    for (step, rivals) in [[0, 1], [1, 2], [2, 0]].into_iter().cycle().take(18).enumerate() {
+        let (key, rivals) = (format!("key{step}"), rivals.map(|node| clients[node]));
+        world.ask(clients[0], &format!("DYN.CONSISTENCY W 3; SET {key} old EX 100"));
+        for client in rivals {
+            world.ask(client, &format!("WATCH {key}; MULTI; SET {key} new EX 200"));
+        }
+        for client in rivals {
+            world.say(client, "EXEC");
+            world.run_for(50 * step as u64);
+        }
+        let replies = rivals.map(|client| world.receive(client, 1).concat());
+        assert_eq!(replies.iter().filter(|reply| reply.starts_with("*1 ")).count(), 1, "{step}: {replies:?}");
+    }
+}
+
+/// The stall lets the lease of the preparatory write end, so that a rival passes it.
+#[test]
+fn a_watched_multi_that_extends_an_expiry_notices_a_write_during_its_stall() {
+    let (mut world, clients) = cluster::<3>(1);
+    for step in 0..60 {
+        let key = format!("key{step}");
+        let replicas = world.replicas_of(&key);
+        let (stalled, rival) = (replicas[step % 3], clients[replicas[(step + 1) % 3]]);
+        world.ask(rival, &format!("DYN.CONSISTENCY W 3; SET {key} old EX 100"));
+        world.ask(clients[stalled], &format!("WATCH {key}; MULTI; SET {key} mine EX 200"));
+        world.say(clients[stalled], "EXEC");
+        world.run_for(world.shape.latency * (step as u64 / 3) / 4);
+        world.machines[stalled].paused_until = world.now + 600 * MILLISECOND;
+        let appended = world.ask_last(rival, &format!("APPEND {key} +"));
+        let executed = world.receive(clients[stalled], 1).concat();
+        assert!(appended != ":4" || !executed.starts_with("*1 "), "{step}: EXEC has replaced the changed key");
+        world.run_for(2 * SECOND);
+    }
+}
+
+/// How often a command returns a token that a SET at another node writes at about the same time, for several delays of the
+/// SET's links and of the first command. A third node sets the key too.
+fn deliveries_of_tokens(command: &str) -> Vec<usize> {
     let (mut world, clients) = cluster::<3>(1);
     let deliveries = |step: u64| {
         let key = format!("key{step}");
-        let replicas = world.replicas_of(&key);
+        let mut random = Random::new(step, Consumer::Faults, 0);
+        let (mut replicas, poll) = (world.replicas_of(&key), command.replace("$k", &key));
+        random.shuffle(&mut replicas);
         let (consumer, producer) = (clients[replicas[0]], clients[replicas[1]]);
-        world.network.links[replicas[1]].iter_mut().for_each(|link| {
+        for link in &mut world.network.links[replicas[1]] {
             link.slow_until = world.now + 10 * MILLISECOND;
-            link.slow_delay = 2 * MILLISECOND;
-        });
+            link.slow_delay = *random.pick(&[0, MILLISECOND / 2, 2 * MILLISECOND]);
+        }
         world.say(producer, &format!("SET {key} token"));
-        world.run_for(200 * step);
+        world.run_for(random.waiting(MILLISECOND / 4));
+        world.begin(replicas[2], &format!("SET {key} rival"));
         let mut polls = Vec::new();
         while world.replies(producer).is_empty() {
-            world.say(consumer, &format!("GETDEL {key}"));
+            world.say(consumer, &poll);
             polls.extend(world.receive(consumer, 1));
         }
-        polls.extend(world.ask(consumer, &format!("GETDEL {key}")));
+        polls.extend(world.ask(consumer, &poll));
         polls.iter().filter(|reply| *reply == "$5 token").count()
     };
-    (0..12).map(deliveries).collect()
+    (0..100).map(deliveries).collect()
 }
 
 #[test]
 fn a_set_that_a_poll_has_consumed_is_not_written_again() {
-    assert_eq!(deliveries_of_tokens(), [1; 12]);
-    let _on = annulus::deliberate_bug("consumed-set-repeated").unwrap().switch_on();
-    assert!(deliveries_of_tokens().contains(&2));
+    for command in ["GETDEL $k", "GETSET $k taken"] {
+        let deliveries = deliveries_of_tokens(command);
+        assert!(deliveries.contains(&1) && !deliveries.contains(&2), "{command}: {deliveries:?}");
+        let _on = annulus::deliberate_bug("consumed-set-repeated").unwrap().switch_on();
+        assert!(deliveries_of_tokens(command).contains(&2), "{command}");
+    }
 }
 
 #[test]
