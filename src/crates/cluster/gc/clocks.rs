@@ -200,11 +200,15 @@ impl MemberClocks {
     fn review(&mut self, wall: Now, own: NodeId, members: &[NodeId]) {
         self.ahead_ms.retain(|node, _| members.contains(node));
         let own_ms = ahead_ms(wall, wall.unix_ms);
-        let mut clocks: Vec<i64> = self.ahead_ms.values().copied().chain([own_ms]).collect();
-        clocks.sort_unstable();
         let others = members.iter().filter(|node| **node != own).count();
-        let is_majority = |count: usize| count * 2 > others + 1;
-        let median_ms = clocks[(clocks.len() - 1) / 2];
+        let mut clocks: Vec<i64> = self.ahead_ms.values().copied().collect();
+        // The clock of a node that has not joined has no vote.
+        if others == 0 || members.contains(&own) {
+            clocks.push(own_ms);
+        }
+        clocks.sort_unstable();
+        let is_majority = |count: usize| count * 2 > members.len();
+        let median_ms = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or(own_ms);
         let agreeing = clocks.iter().filter(|ahead_ms| ahead_ms.abs_diff(median_ms) <= APART_MS).count();
         self.median_ms = is_majority(clocks.len()).then_some(median_ms);
         self.is_agreed = is_majority(agreeing);

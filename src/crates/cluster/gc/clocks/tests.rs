@@ -39,7 +39,7 @@ impl Member {
             let told_ms = self.clock(*error_ms).unix_ms;
             self.clocks.on_told(wall, NodeId::new(*node), RequestId(wall.steady_us), told_ms, 0);
         }
-        self.clocks.review(wall, self.members[0], &self.members);
+        self.clocks.review(wall, NodeId::new(1), &self.members);
         self.clocks.time(wall).cast_signed() - self.clock(0).unix_ms.cast_signed()
     }
 
@@ -85,6 +85,15 @@ fn a_wrong_first_clock_gives_way_to_a_majority() {
     assert!(!member.clocks.is_confirmed());
     assert_eq!(member.hear(&[(3, 3)]), 3);
     assert!(member.clocks.is_confirmed());
+}
+
+#[test]
+fn a_node_that_has_not_joined_follows_a_majority_of_the_members() {
+    let members = (2..=4).map(NodeId::new).collect();
+    let mut node = Member { clocks: MemberClocks::default(), members, seconds: 0, error_ms: HOUR_MS };
+    assert_eq!(node.hear(&[]), HOUR_MS);
+    assert_eq!(node.hear(&[(2, 0)]), HOUR_MS);
+    assert_eq!(node.hear(&[(3, 0)]), 0);
 }
 
 #[test]
