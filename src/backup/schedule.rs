@@ -158,6 +158,14 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, Backup
     if let Some(old) = node.view.get().older_than(SINCE_VERSION.into()) {
         return Err(BackupError::Refused(format!("a backup needs a newer version on node {old}: upgrade it")));
     }
+    // Such a run would become the newest, which a restore takes by default.
+    if node.view.get().unaccepted_loss.is_some() && mode != RunMode::Forced {
+        return Err(BackupError::Refused(
+            "acknowledged writes may be lost, so the last backup stays the newest: restore it if you need them, and \
+             then run `annulus admin forget loss GIVE-UP-DATA`; or back up anyway with `annulus admin backup now --force`"
+                .to_owned(),
+        ));
+    }
     let random = getrandom::u32().map_err(|error| BackupError::Refused(format!("no random bytes: {error}")))?;
     let id = RunId { began_ms: unix_ms(), random };
     if mode != RunMode::Forced {

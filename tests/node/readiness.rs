@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use support::directory::Directory;
 use support::node::{Options, binary};
 use support::resp::Reply;
 use support::wait_until;
@@ -46,6 +47,11 @@ fn wait_until_healthy(ports: &[u16]) {
 #[test]
 #[ignore = "slow"]
 fn restarts_that_follow_the_probes_lose_nothing_and_a_restart_of_all_is_reported() {
+    let backups = Directory::new("readiness-backups");
+    let path = backups.path().display().to_string();
+    let in_memory = |options| {
+        in_memory(options).argument("--backup-to").argument(&path).argument("--backup-every").argument("never")
+    };
     let mut cluster = Cluster::start_with("readiness", 3, |options, _| in_memory(options));
     let ports = cluster.ports();
     let wait_until_ready = || wait_until("all nodes to be ready", || ports.iter().all(|port| passes(*port, "ready")));
@@ -79,8 +85,11 @@ fn restarts_that_follow_the_probes_lose_nothing_and_a_restart_of_all_is_reported
         assert!(!is_healthy && line.starts_with("NOT SAFE. Acknowledged writes may be lost"), "{line}");
     }
     assert!(cluster.node(0).said().contains("acknowledged writes may be lost"));
+    let (refusal, has_succeeded) = admin(ports[0], "backup now");
+    assert!(!has_succeeded && refusal.contains("the last backup stays the newest"), "{refusal}");
     let (refusal, has_succeeded) = admin(ports[0], "forget loss");
     assert!(!has_succeeded && refusal.contains("GIVE-UP-DATA"), "{refusal}");
     assert!(admin(ports[0], "forget loss GIVE-UP-DATA").1);
+    wait_until("a backup to succeed", || admin(ports[0], "backup now").1);
     wait_until_healthy(&ports);
 }
