@@ -234,12 +234,16 @@ impl ClusterView {
         members.find(|member| member.announced.as_ref().is_some_and(is_old)).map(|member| member.node)
     }
 
-    /// Why this node can serve no command on keys, if it cannot.
+    /// Why clients should not send commands on keys to this node, if they should not.
     pub(crate) fn cannot_serve(&self) -> Option<&'static str> {
-        match (self.has_owners(), self.health.cut_off_since_ms) {
-            (false, _) => Some("no member of the cluster owns partitions yet"),
-            (true, Some(_)) => Some("too few members answer for a quorum"),
-            (true, None) => None,
+        if !self.has_owners() {
+            Some("no member of the cluster owns partitions yet")
+        } else if self.health.cut_off_since_ms.is_some() {
+            Some("too few members answer for a quorum")
+        } else if self.other_founding.as_ref().is_some_and(OtherFounding::is_older) {
+            Some("an older founding of this cluster has the data")
+        } else {
+            None
         }
     }
 
@@ -265,6 +269,8 @@ impl ClusterView {
             Some("some partitions would have too few complete replicas without this node")
         } else if self.doubted_member().is_some() || self.health.broken_link.is_some() || self.health.is_outdated {
             Some("the state of some member is in doubt")
+        } else if self.may_lack_writes() || self.other_founding.is_some() {
+            Some("the status reports that data may be missing")
         } else {
             None
         }

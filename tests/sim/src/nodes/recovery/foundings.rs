@@ -153,9 +153,14 @@ impl World {
         let deadline = self.now + 30 * SECOND;
         while self.now < deadline {
             for node in self.serving_nodes().into_iter().filter(|node| nodes.contains(node)) {
-                if self.try_script(node, "DYN.ADMIN STATUS")?.contains(REPORT) {
-                    return Ok(());
+                if !self.try_script(node, "DYN.ADMIN STATUS")?.contains(REPORT) {
+                    continue;
                 }
+                let view = self.machines[node].serving().map(|node| node.view.get());
+                if view.is_some_and(|view| view.own.raw() >= SECOND_IDS && view.is_ready()) {
+                    return broken(format!("n{node} knows of the real cluster, and is ready"));
+                }
+                return Ok(());
             }
             self.run_until(self.now + 200 * MILLISECOND)?;
         }

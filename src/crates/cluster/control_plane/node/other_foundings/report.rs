@@ -26,6 +26,12 @@ impl OtherFounding {
         Self { node: theirs.name_of(node), theirs: theirs.founding(), own: own.founding() }
     }
 
+    /// Whether it has an older member than this node's founding, and so is the real cluster.
+    #[must_use]
+    pub fn is_older(&self) -> bool {
+        self.theirs.zip(self.own).is_some_and(|(theirs, own)| theirs.since_ms < own.since_ms)
+    }
+
     /// The problem and its remedy.
     #[must_use]
     pub fn describe(&self, now_ms: u64) -> String {

@@ -1,7 +1,8 @@
 //! The identity of a founding: the nodes that have joined it.
 //!
-//! A map keeps every node that was ever given a role, as an entry or as a tombstone. So any two maps of one founding share
-//! such a node, however long they were apart, and the maps of two foundings share none.
+//! Two maps of one founding share a member. If they were apart for very long, most members of the older one have left the
+//! newer one, which keeps them as entries or tombstones. A single such node proves nothing: a node without its disk can take
+//! its id from one founding and its map from the other, where that id is then forgotten.
 //!
 //! Invariant: the comparison is symmetric, and a map without a member belongs to no founding.
 
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::report::FoundingName;
 use crate::base::ids::NodeId;
 use crate::control_plane::control_message::Entries;
-use crate::control_plane::membership::{Announced, Entry, Membership};
+use crate::control_plane::membership::{Announced, Entry, Membership, Role};
 
 /// Whether a node was ever given a role.
 pub(super) fn has_joined(entry: &Entry) -> bool {
@@ -44,22 +45,32 @@ impl Roster {
         announced.is_some_and(|announced| announced.founding > 0)
     }
 
-    /// The nodes that have joined. Founders join one by one, so until the first of them has finished, all of them count.
+    /// The members. Founders join one by one, so until the first of them has finished, all of them count.
     fn identity(&self) -> BTreeSet<NodeId> {
-        let mut nodes: BTreeSet<NodeId> = self.joined().collect();
+        let is_member = |entry: &Entry| matches!(entry.role(), Role::Active | Role::Leaving);
+        let members = self.0.iter().filter(|(_, entry)| entry.as_ref().is_some_and(is_member));
+        let mut nodes: BTreeSet<NodeId> = members.map(|(node, _)| *node).collect();
         if !nodes.is_empty() && nodes.iter().all(|node| self.is_founding(*node)) {
             nodes.extend(self.0.keys().copied().filter(|node| self.is_founding(*node)));
         }
         nodes
     }
 
+    /// Whether most of these nodes have joined here.
+    fn has_had_most_of(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.joined().filter(|node| nodes.contains(node)).count() * 2 > nodes.len()
+    }
+
     /// Whether both maps have members, and these are of different foundings.
     pub(super) fn is_other_founding(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.identity(), other.identity());
+        if ours.is_empty() || theirs.is_empty() || !ours.is_disjoint(&theirs) {
+            return false;
+        }
         // Nodes that had met while none was a member may have joined at the same moment, each in its own map.
-        let knows_member = |one: &Self, of: &Self| of.joined().any(|node| one.0.contains_key(&node));
-        let have_met = knows_member(self, other) && knows_member(other, self);
-        !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs) && !have_met
+        let knows_members = |one: &Self, of: &Self| of.joined().all(|node| one.0.contains_key(&node));
+        let have_met = knows_members(self, other) && knows_members(other, self);
+        !have_met && !self.has_had_most_of(&theirs) && !other.has_had_most_of(&ours)
     }
 
     /// The founding's name for operators: the member that has had its role for the longest time.
@@ -79,7 +90,7 @@ impl Roster {
 
 #[cfg(test)]
 mod tests {
-    use crate::control_plane::membership::{Endpoint, ReplicaSummary, Role};
+    use crate::control_plane::membership::{Endpoint, ReplicaSummary};
 
     use super::*;
 
@@ -116,6 +127,8 @@ mod tests {
             ("1A 2A 3A", "4Af 5f 6f", true, "a second founding that is under way"),
             ("1A 2A 3A 7A", "4A 5A 6A 7f", true, "a node that had greeted both, and has joined one"),
             ("1A 2A 3A 4f", "4Af 5f 6f", true, "a founder that had greeted the cluster, and has founded another"),
+            ("1A 2A 3A", "2x 4A 5A 6A", true, "an empty node that took its id from one, and gave it up in the other"),
+            ("1A 2A 3A 4", "2 4A 5A 6A", true, "each has been greeted by a member of the other"),
             ("1A 2A 3A", "4f 5f 6f", false, "founders of which none is Active"),
             ("1A 2A 3A", "", false, "an empty disk"),
             ("1Af 2f 3f", "1f 2Af 3f", false, "founders that join at the same moment"),
