@@ -604,8 +604,8 @@ impl ReplicaStates {
         self.said_of(partition, node) == Some(State::None)
     }
 
-    /// The number of partitions for which `node` may have the only reachable data: no other complete replica is up, or
-    /// its states are unknown.
+    /// The number of partitions for which `node` may have the only reachable data: no other complete replica is up, too
+    /// few are beside a further replica that is gone, or its states are unknown.
     #[must_use]
     pub fn only_at(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> usize {
         let is_silent = self.members.get(&node).is_some_and(|member| member.silent.is_some());
@@ -613,7 +613,10 @@ impl ReplicaStates {
             return self.partitions.len();
         }
         let holds = |partition: &PartitionId| self.said_of(*partition, node).is_some_and(State::is_any);
-        let is_elsewhere = |partition| self.counted(partition).iter().any(|other| *other != node && is_up(*other));
+        let is_elsewhere = |partition| {
+            let others = self.counted(partition).iter().filter(|other| **other != node && is_up(**other)).count();
+            others >= self.needed_without(partition, node)
+        };
         self.all().filter(holds).filter(|partition| !is_elsewhere(*partition)).count()
     }
 

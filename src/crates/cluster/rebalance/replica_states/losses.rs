@@ -103,6 +103,18 @@ impl ReplicaStates {
         holder.state == State::Part && holder.since == mark_clock(self.known_of(holder.node).0)
     }
 
+    /// How many other complete replicas of a partition have all of a node's acknowledged writes between them. One is enough,
+    /// unless a write may be only on that node and on others that have lost their data or were removed.
+    pub(super) fn needed_without(&self, partition: PartitionId, node: NodeId) -> usize {
+        let is_removed = |node| self.members.get(&node).is_some_and(|member| member.is_removed);
+        let is_gone =
+            |holder: &&Holder| self.has_mark(holder) || holder.state == State::Whole && is_removed(holder.node);
+        let gone = self.partitions[usize::from(partition)].holders.iter().filter(is_gone);
+        let is_among_several = gone.clone().any(|holder| holder.node == node && holder.state == State::Whole)
+            && gone.count() > self.wanted / 2;
+        if is_among_several { enough(self.wanted) } else { 1 }
+    }
+
     /// Judges a partition whose bootstrap has just ended, before this node declares it complete.
     pub(super) fn detect_loss(&mut self, partition: PartitionId, row: &Row) {
         let (replicas, complete) = (row.seats.len(), row.standing.whole.count_ones() as usize);

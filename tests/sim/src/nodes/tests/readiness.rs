@@ -91,6 +91,23 @@ fn the_members_stay_ready_while_they_replace_a_removed_one() -> Outcome {
 }
 
 #[test]
+fn a_dead_member_beside_an_empty_one_is_forgotten_only_with_its_data() -> Outcome {
+    let (mut world, _) = World::founded(Shape { founders: 4, machines: 4, ..three_nodes() }, "k")?;
+    world.run_for(SECOND);
+    world.halt(3);
+    world.crash(1, 10 * MILLISECOND, false);
+    world.machines[1].replace_disk();
+    world.run_for(15 * SECOND);
+    assert_eq!(world.script(0, &format!("DYN.ADMIN REMOVE {}", client_address(3)))?, "+OK");
+    world.run_for(15 * SECOND);
+    let forget = format!("DYN.ADMIN FORGET {}", client_address(3));
+    let refusal = world.try_script(0, &forget)?;
+    assert!(refusal.contains("may hold the only reachable data"), "{refusal}");
+    assert_eq!(world.script(0, &format!("{forget} GIVE-UP-DATA"))?, "+OK");
+    Ok(())
+}
+
+#[test]
 fn a_node_that_grows_to_three_has_lost_nothing() -> Outcome {
     let mut world = World::scripted(Shape { founders: 1, ..three_nodes() });
     world.begin_first_join()?;
