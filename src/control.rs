@@ -75,6 +75,7 @@ use host::SystemHost;
 use id_conflict::IdConflict;
 use joiner::Joiner;
 use operations::Operations;
+use readiness::Readiness;
 use users::Users;
 
 pub use names::resolve;
@@ -210,8 +211,7 @@ pub struct Control<H> {
     is_newcomer: bool,
     /// A newcomer serves no partition until it has enough of the map.
     awaits_map: bool,
-    /// See `readiness`.
-    has_caught_up: bool,
+    readiness: Readiness,
     losses: LossRecord,
     is_founder: bool,
     is_leaving: bool,
@@ -290,7 +290,7 @@ impl<H: Host> Control<H> {
             on_fatal,
             is_newcomer,
             awaits_map: is_newcomer,
-            has_caught_up: false,
+            readiness: Readiness::default(),
             losses: LossRecord::default(),
             is_founder: founding > 0,
             is_leaving: false,

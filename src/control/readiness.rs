@@ -17,11 +17,21 @@ use crate::node::view::health::{Fault, Health};
 
 /// A member that has been silent for this long is down. A node that has just started hears all live ones sooner.
 const DOWN_AFTER_US: u64 = 10_000_000;
+/// The longest wait for hints. A node that is full refuses them for good, and so does one whose key would get too large.
+const HINTS_AWAITED_US: u64 = 300_000_000;
+
+/// The progress of this node since it started or lost data.
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    has_caught_up: bool,
+    /// When it first had only hints to wait for.
+    awaits_hints_since_us: Option<u64>,
+}
 
 impl<H: Host> Control<H> {
     /// Why this node has not caught up yet, if it has not.
     pub(super) fn catching_up(&mut self, health: &Health) -> Option<&'static str> {
-        if self.has_caught_up || bugs::READY_BEFORE_CAUGHT_UP.is_on() {
+        if self.readiness.has_caught_up || bugs::READY_BEFORE_CAUGHT_UP.is_on() {
             return None;
         }
         let (map, holdings) = (self.control.map(), self.control.holdings());
@@ -46,11 +56,14 @@ impl<H: Host> Control<H> {
             return Some("a member has not reported to it yet");
         }
         if health.faults.get(&self.own) == Some(&Fault::Behind) {
-            return Some("other members deliver the writes that it has missed");
+            let now_us = self.now().steady_us;
+            if now_us < *self.readiness.awaits_hints_since_us.get_or_insert(now_us) + HINTS_AWAITED_US {
+                return Some("other members deliver the writes that it has missed");
+            }
         }
         let serves = self.node.phase() == Phase::Ready && !self.awaits_map && health.cut_off_since_ms.is_none();
         if serves && is_ring_current && !holdings.serves_lost_replica() {
-            self.has_caught_up = true;
+            self.readiness.has_caught_up = true;
             tracing::info!("this node has caught up");
         }
         None

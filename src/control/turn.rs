@@ -13,6 +13,7 @@ use annulus_object::Actor;
 
 use super::names::Wanted;
 use super::operations::Asker;
+use super::readiness::Readiness;
 use super::{Control, Fatal, Host, ToControl};
 use crate::node::shared::admin_request::Operation;
 use crate::node::telemetry::metrics::Metric;
@@ -319,7 +320,7 @@ impl<H: Host> Control<H> {
             Err(error) => return self.fail(Fatal::Incarnation(error.to_string())),
         };
         self.node.note_incarnation(actor);
-        self.has_caught_up = false;
+        self.readiness = Readiness::default();
         self.event(NodeEvent::Lost);
         for core in 0..self.node.map.cores() {
             self.outgoing.tell(core, CoreEvent::Adopt(actor));
