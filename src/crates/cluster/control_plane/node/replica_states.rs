@@ -5,7 +5,7 @@
 //!
 //! Invariant: this node persists its replica states before it sends them, and announces their digest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_object::Clock;
 
@@ -218,9 +218,11 @@ impl ControlNode {
     /// * Those that bootstrap as serving replicas beside this node. CASPaxos then has no acceptor to spare, and waits
     ///   while the replicas disagree on which of them are complete.
     /// * All that bootstrap while the cluster grows to its replication factor. A unanimous quorum must know every holder.
+    /// * Those whose announced states are not known yet. The announcement of a last handoff may arrive between two polls.
     fn followed(&self) -> Vec<NodeId> {
         let partial = self.holdings.partial_peers();
         let is_growing = self.is_growing_to_copies();
+        let behind: BTreeSet<NodeId> = self.holdings.behind().map(|(node, ..)| node).collect();
         let mut members = self.tellers();
         members.retain(|node| {
             let summary = self.map.get(*node).and_then(Entry::announced).map(|it| it.holdings).unwrap_or_default();
@@ -228,6 +230,7 @@ impl ControlNode {
             let has_begun = summary.pending > 0 || self.holdings.known_of(*node).0 > Clock::ZERO;
             let has_just_joined = is_growing && self.owners_changed_us.is_some();
             summary.draining > 0
+                || behind.contains(node)
                 || is_growing && summary.pending > 0
                 || partial.contains(node) && (has_begun || has_just_joined)
         });

@@ -83,7 +83,7 @@ fn errors_of(mut world: World, interval: Instant, commands: &[&str]) -> Outcome<
 #[test]
 #[ignore = "slow"]
 fn no_command_fails_while_one_node_grows() -> Outcome {
-    for (machines, interval_ms) in [(3, 50), (3, 300), (5, 10)] {
+    for (machines, interval_ms) in [(3, 50), (3, 300), (5, 10), (5, 20)] {
         assert_eq!(
             errors_while_growing(machines, interval_ms * MILLISECOND)?,
             [""; 0],
