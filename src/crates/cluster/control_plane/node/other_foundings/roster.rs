@@ -1,7 +1,7 @@
 //! The identity of a founding: the nodes that have joined it.
 //!
-//! Two maps of one founding share a member. If they were apart for very long, most members of the older one have left the
-//! newer one, which keeps them as entries or tombstones. A single such node proves nothing: a node without its disk can take
+//! Two maps of one founding share a member. If they were apart for very long, all members of the older one have left the
+//! newer one, which keeps them as entries or tombstones. Only some such nodes prove nothing: a node without its disk can take
 //! its id from one founding and its map from the other, where that id is then forgotten.
 //!
 //! Invariant: the comparison is symmetric, and a map without a member belongs to no founding.
@@ -56,9 +56,9 @@ impl Roster {
         nodes
     }
 
-    /// Whether most of these nodes have joined here.
-    fn has_had_most_of(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        self.joined().filter(|node| nodes.contains(node)).count() * 2 > nodes.len()
+    /// Whether all of these nodes have joined here.
+    fn has_had_all_of(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.joined().filter(|node| nodes.contains(node)).count() == nodes.len()
     }
 
     /// Whether both maps have members, and these are of different foundings.
@@ -70,7 +70,7 @@ impl Roster {
         // Nodes that had met while none was a member may have joined at the same moment, each in its own map.
         let knows_members = |one: &Self, of: &Self| of.joined().all(|node| one.0.contains_key(&node));
         let have_met = knows_members(self, other) && knows_members(other, self);
-        !have_met && !self.has_had_most_of(&theirs) && !other.has_had_most_of(&ours)
+        !have_met && !self.has_had_all_of(&theirs) && !other.has_had_all_of(&ours)
     }
 
     /// The founding's name for operators: the member that has had its role for the longest time.
@@ -127,7 +127,12 @@ mod tests {
             ("1A 2A 3A", "4Af 5f 6f", true, "a second founding that is under way"),
             ("1A 2A 3A 7A", "4A 5A 6A 7f", true, "a node that had greeted both, and has joined one"),
             ("1A 2A 3A 4f", "4Af 5f 6f", true, "a founder that had greeted the cluster, and has founded another"),
-            ("1A 2A 3A", "2x 4A 5A 6A", true, "an empty node that took its id from one, and gave it up in the other"),
+            (
+                "1A 2A 3A",
+                "2x 3x 4A 5A 6A",
+                true,
+                "empty nodes that took their ids from one, and gave them up in the other",
+            ),
             ("1A 2A 3A 4", "2 4A 5A 6A", true, "each has been greeted by a member of the other"),
             ("1A 2A 3A", "4f 5f 6f", false, "founders of which none is Active"),
             ("1A 2A 3A", "", false, "an empty disk"),
