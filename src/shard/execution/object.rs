@@ -8,8 +8,10 @@ mod siblings;
 
 use std::borrow::Cow;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
+use annulus_cluster::placement::route::Routes;
 use annulus_object::retention::{self, PINNED_MS};
 use annulus_object::value::or_map::{self, OrMap};
 use annulus_object::value::tree::RootId;
@@ -23,6 +25,9 @@ use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::{Change, Metadata, SiblingValues, Source, Value, rivals_among};
 use crate::shard::core::Core;
+
+/// The proposer's time is at most this far ahead. Its prepare does not spread a value that has expired by that time.
+const PROPOSER_AHEAD_MS_MAX: u64 = 1_000;
 
 /// The expiry of a value that a FLUSHALL or an eviction has removed.
 const REMOVED_MS: u64 = 1;
@@ -185,6 +190,8 @@ impl<'a> ReadObject<'a> {
     pub(super) fn context_after_prepare(&self, core: &Core) -> Context {
         let mut context = self.context_to_replace();
         if let Some(set) = self.shown.filter(is_set)
+            && set.is_live(self.now_ms + PROPOSER_AHEAD_MS_MAX)
+            && core.cluster.view.routes.supports(Feature::PromiseReports)
             && !core.cluster.is_standalone()
         {
             context.record_shown(set.dot);
@@ -203,7 +210,7 @@ impl<'a> ReadObject<'a> {
 
     /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's. A plain
     /// tombstone does not stop a Paxos write in doubt, and may be all that is left of a SET whose expiry such a write has
-    /// extended (rule E7). Only that of a blind delete does: it covers the Paxos writes up to just below its clock (rule E9).
+    /// extended (rule E7). Only that of a blind delete with a majority does: it covers the Paxos writes up to just below its clock (rule E9).
     pub(super) fn has_value_to_delete(&self) -> bool {
         let covers_rounds_to = |clock| self.covers(Dot::new(clock, Actor::CLAIMS));
         let is_blind_delete = |dot: Dot| covers_rounds_to(dot.clock.previous()) && !covers_rounds_to(dot.clock);

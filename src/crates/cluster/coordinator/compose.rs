@@ -145,6 +145,14 @@ impl Composed {
     }
 }
 
+/// What a delete without a context has read from the other replicas (rule S7). Other writes read nothing.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Gathered<'a> {
+    pub(crate) seen: &'a Context,
+    /// A majority of complete replicas has replied, so it has seen every acknowledged Paxos write.
+    pub(crate) is_majority: bool,
+}
+
 /// Why no dot was assigned. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Obstacle {
@@ -158,12 +166,12 @@ pub(crate) enum Obstacle {
     TooLarge,
 }
 
-/// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `grant`. `seen` is
-/// the context read from other replicas (rule S7); `loaded` is the object read from the local store.
+/// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `grant`.
+/// `loaded` is the object read from the local store.
 pub(crate) fn compose(
     context: &mut EventContext<'_>,
     write: &WriteRef<'_>,
-    (seen, loaded): (&Context, Option<ObjectView<'_>>),
+    (Gathered { seen, is_majority }, loaded): (Gathered<'_>, Option<ObjectView<'_>>),
     (is_owner, grant): (bool, Option<Grant>),
     deadline_us: u64,
     object: &mut Vec<u8>,
@@ -244,10 +252,10 @@ pub(crate) fn compose(
         && !is_lww
         && context.routes.supports(Feature::RetainedValues)
         && must_be_retained(versions, write, &stays);
-    let is_blind = write.context.is_none() && !is_versioned;
-    // In a cart, a delete removes only what it has seen.
-    let is_plain_delete = ballot.is_none() && write.wanted.value.is_none() && policy.conflicts != Conflicts::Merge;
-    let deleted_set = if is_plain_delete { newest_replaced_set(&versions.siblings, &stays) } else { None };
+    let is_expiring_set = write.context.is_none() && is_new_value && write.wanted.expires_at_ms != 0 && !is_versioned;
+    // Without a majority, a delete cannot tell a Paxos write in doubt from an acknowledged one. In a cart it removes only
+    // what it has seen.
+    let is_majority_delete = is_majority && policy.conflicts != Conflicts::Merge;
     let merged = &mut versions.context;
     let mut above = see(merged, write, seen);
     if ballot.is_none() && !bugs::CREATED_VALUE_HIDES_SET.is_on() {
@@ -316,19 +324,13 @@ pub(crate) fn compose(
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(context.now, ends_at_ms))),
     };
     // A Paxos write in doubt may carry the replaced value on, and would show it once no SET hides it (rule E9).
-    let covered_rounds = if is_blind && is_new_value && expires_at_ms != 0 {
-        Some(dot.clock)
-    } else if is_blind && is_plain_delete {
-        Some(dot.clock.previous())
-    } else {
-        deleted_set
-    };
-    if let Some(clock) = covered_rounds
+    if (is_expiring_set || is_majority_delete)
         && ends_at_ms == 0
         && !is_lww
         && merged.entries().len() < CONTEXT_ENTRIES_MAX
         && !bugs::DOUBT_OUTLIVES_SET.is_on()
     {
+        let clock = if is_expiring_set { dot.clock } else { dot.clock.previous() };
         merged.insert(Dot::new(clock, Actor::CLAIMS));
     }
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
@@ -353,16 +355,6 @@ pub(crate) fn compose(
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
-}
-
-/// The clock of the newest plain SET that a write replaces. A rewrite outside Paxos is none: its purge time holds its birth.
-fn newest_replaced_set(siblings: &[Version], stays: &[Dot]) -> Option<Clock> {
-    let is_set = |version: &&Version| {
-        let is_plain = version.dot.actor != Actor::CLAIMS && !version.dot.actor.is_versioned();
-        is_plain && !version.deletes && (version.ends_at_ms == 0 || !version.awaits_tombstone_gc())
-    };
-    let replaced = siblings.iter().filter(|version| !stays.contains(&version.dot));
-    replaced.filter(is_set).map(|version| version.dot.clock).max()
 }
 
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.

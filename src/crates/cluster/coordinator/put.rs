@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
-use crate::coordinator::compose::{Composed, Obstacle, SavedWrite, WriteRef, compose, shrink};
+use crate::coordinator::compose::{Composed, Gathered, Obstacle, SavedWrite, WriteRef, compose, shrink};
 use crate::coordinator::copies::{Copies, OWN_COPY, Urgency};
 use crate::coordinator::written_objects::return_object;
 use crate::data_plane::cut_off::RequestOptions;
@@ -110,6 +110,7 @@ pub(crate) struct Put {
     /// The merged contexts of the other replicas.
     seen: Context,
     gathered: ReadTally,
+    has_gathered_majority: bool,
     /// The merged result of the local reads, and the number still in flight.
     loaded: Vec<u8>,
     loads: u8,
@@ -152,6 +153,7 @@ impl Put {
         self.deadline_us = command.deadline_us;
         self.bytes = command.write.bytes();
         self.seen.clear();
+        self.has_gathered_majority = false;
         self.loaded.clear();
         (self.loads, self.stamped, self.is_answered, self.repetition) = (0, None, false, command.repetition);
         (self.retry_us, self.grant) = (NODES_RETRY_US, None);
@@ -251,7 +253,11 @@ impl Put {
     fn on_gathered(&mut self, context: &mut EventContext<'_>, id: Handle) {
         match self.gathered.verdict() {
             Verdict::Pending => {}
-            Verdict::Met => self.stamp(context, id, None),
+            Verdict::Met => {
+                let (complete_replicas, _) = self.gathered.counted();
+                self.has_gathered_majority = complete_replicas > usize::from(self.quorum.n) / 2;
+                self.stamp(context, id, None);
+            }
             Verdict::Impossible => self.await_nodes(context, None),
         }
     }
@@ -302,7 +308,7 @@ impl Put {
         match compose(
             context,
             &write,
-            (&self.seen, loaded),
+            (Gathered { seen: &self.seen, is_majority: self.has_gathered_majority }, loaded),
             (is_owner, grant),
             self.deadline_us,
             &mut self.copies.object,

@@ -113,7 +113,7 @@ impl<'a> ReadObject<'a> {
     /// The context of a write that replaces all Paxos writes, and none of the `kept` siblings.
     fn context_without(&self, kept: &[SiblingRef<'_>]) -> Context {
         let kept: Vec<Dot> = kept.iter().map(|sibling| sibling.dot).collect();
-        let mut context = self.context().without(&kept);
+        let mut context = self.context_to_replace().without(&kept);
         for sibling in self.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
             context.insert(sibling.dot);
         }

@@ -113,16 +113,24 @@ fn a_first_run_asks_unless_it_needs_nothing() {
 fn what_is_not_there_is_answered_and_deleted_only_where_it_may_be_there_for_others() {
     let deleted = object(&[(7, None, 0)]);
     let expired = object(&[(7, Some("old"), NOW), (8, None, 0)]);
-    for object in [&[][..], &deleted] {
+    // A blind delete that has read a majority covers the Paxos writes below its clock.
+    let (tombstone, mut fenced) = (Dot::new(Clock::from_raw(7).unwrap(), Actor::new(1, 1)), Vec::new());
+    let mut context = Context::default();
+    context.insert(tombstone);
+    context.insert(Dot::new(tombstone.clock.previous(), Actor::CLAIMS));
+    encode_object(&context, [SiblingRef::tombstone(tombstone)], &mut fenced);
+    for object in [&[][..], &fenced] {
         check(Some(object), "DEL k > :0|\n GETDEL k > $-1|\n EXPIRE k -1 > :0|\n SET k v PXAT 1 > +OK|");
     }
-    // By another node's clock it has not expired yet.
-    check(
-        Some(&expired),
-        "DEL k > :0| <- (deleted) seen
-         EXPIRE k -1 > :0| <- (deleted) seen
-         SET k v PXAT 1 > +OK| <- (deleted) seen",
-    );
+    // A Paxos write in doubt may outlast the one, and by another node's clock the other has not expired yet.
+    for object in [&deleted, &expired] {
+        check(
+            Some(object),
+            "DEL k > :0| <- (deleted) seen
+             EXPIRE k -1 > :0| <- (deleted) seen
+             SET k v PXAT 1 > +OK| <- (deleted) seen",
+        );
+    }
     for object in [&[][..], &deleted, &expired] {
         check(
             Some(object),

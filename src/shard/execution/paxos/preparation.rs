@@ -12,6 +12,7 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
+use annulus_object::value::field_expiry;
 use annulus_object::{Actor, Clock, Dot, SiblingRef, retention};
 
 use super::{Round, WriteSet};
@@ -45,11 +46,15 @@ pub(in crate::shard::execution) struct Preparation {
 struct ValueId {
     origin: Dot,
     expires_at_ms: u64,
+    /// In a hash with field expiries, a new expiry of the key may leave that of the version as it is.
+    key_expiry_ms: u64,
 }
 
 impl ValueId {
     fn of(sibling: SiblingRef<'_>) -> Self {
-        Self { origin: sibling.value_dot_of_copy(), expires_at_ms: sibling.expires_at_ms }
+        let expires_at_ms = sibling.expires_at_ms;
+        let key_expiry_ms = field_expiry::key_expiry_ms(sibling.value.unwrap_or_default(), expires_at_ms);
+        Self { origin: sibling.value_dot_of_copy(), expires_at_ms, key_expiry_ms }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Formats the nodes' actions as lines of text: messages, stores, dropped hints and replies.
 //!
 //! Nodes are A, B, C and so on. A dot is written as its node, its incarnation where that is not the first, and its
-//! clock in milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`.
+//! clock in milliseconds since the world began, with the counter behind: `A@0`, `B2@15.1`. All Paxos writes share the
+//! actor `paxos`.
 
 use annulus_cluster::base::ids::{Home, NodeId};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Reach};
@@ -9,7 +10,7 @@ use annulus_cluster::data_plane::message::{
     ExchangeMessage, ForwardOutcome, Message, ToldVersions, Unverified, WriteOutcome,
 };
 use annulus_cluster::data_plane::store::Versions;
-use annulus_object::{Clock, ContextView, Dot, ObjectView};
+use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView};
 
 use crate::data_plane::world::{BEGIN_MS, place};
 
@@ -22,6 +23,9 @@ fn name_of(node: NodeId) -> char {
 }
 
 pub(crate) fn dot(dot: Dot) -> String {
+    if dot.actor == Actor::CLAIMS {
+        return format!("paxos@{}", clock(dot.clock));
+    }
     let node = name(dot.actor.node() as usize - 1);
     let incarnation = match dot.actor.incarnation() {
         1 => String::new(),

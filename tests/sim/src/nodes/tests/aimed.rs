@@ -3,7 +3,7 @@
 use annulus::node::telemetry::metrics::Metric;
 use annulus_object::retention::recorded_expiry;
 
-use super::scripted::{cluster, cluster_with};
+use super::scripted::{Outcome, cluster, cluster_with};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::aimed::SEEDS;
@@ -62,6 +62,37 @@ fn one_of_two_watched_multis_that_extend_an_expiry_succeeds() {
         let replies = rivals.map(|client| world.receive(client, 1).concat());
         assert_eq!(replies.iter().filter(|reply| reply.starts_with("*1 ")).count(), 1, "{step}: {replies:?}");
     }
+}
+
+#[test]
+fn a_watched_multi_that_extends_a_hash_notices_a_new_expiry_of_its_key() {
+    let (mut world, clients) = cluster::<3>(1);
+    for step in 0..30 {
+        let (key, watcher, rival) = (format!("key{step}"), clients[step % 3], clients[(step + 1) % 3]);
+        world.ask(rival, &format!("DYN.CONSISTENCY W 3; HSETEX {key} EX 1000 FIELDS 1 f 1"));
+        world.ask(watcher, &format!("WATCH {key}; MULTI; TTL {key}; HSET {key} g 1"));
+        world.say(watcher, "EXEC");
+        world.run_for(world.shape.latency * (step as u64 / 3) / 2);
+        world.ask(rival, &format!("EXPIRE {key} 5000"));
+        let executed = world.receive(watcher, 1).concat();
+        assert!(executed == "*-1" || executed.starts_with("*2 :-1"), "{step}: {executed}");
+    }
+}
+
+#[test]
+fn a_delete_without_a_majority_leaves_an_acknowledged_increment_of_the_other_side() -> Outcome {
+    let (mut world, [alone, other, _]) = cluster::<3>(1);
+    world.isolate(0);
+    world.run_to_true_liveness();
+    for (number, delete) in ["SET $k new; DYN.DEL $k", "SET $k new; SET $k gone PXAT 1"].into_iter().enumerate() {
+        assert_eq!(world.ask_last(other, &format!("INCR k{number}")), ":1");
+        let delete = delete.replace("$k", &format!("k{number}"));
+        let reply = world.ask_last(alone, &format!("DYN.CONSISTENCY R 1 W 1; {delete}"));
+        assert!(!reply.starts_with('-'), "{delete}: {reply}");
+    }
+    world.mend()?;
+    assert_eq!(world.ask_last(other, "DYN.CONSISTENCY R 3; MGET k0 k1"), "*2 $1 1 $1 1");
+    Ok(())
 }
 
 /// The stall lets the lease of the preparatory write end, so that a rival passes it.
