@@ -99,6 +99,8 @@ pub(crate) struct MemberClocks {
     trusted_ms: Option<i64>,
     /// A majority has agreed on the trusted time.
     is_confirmed: bool,
+    /// A majority has agreed since the last step too, which may have ended a suspension.
+    is_current: bool,
     /// When a review last moved the node's time. The driver reads the new time in its next iteration.
     moved_us: Option<u64>,
     reviewed_us: Option<u64>,
@@ -157,14 +159,15 @@ impl MemberClocks {
         self.stepped_us = wall.steady_us;
         self.reviewed_us = None;
         self.unheard = None;
+        self.is_current = false;
         if CLOCK_STEP_FOLLOWED.is_on() {
             self.trusted_ms = None;
         }
     }
 
-    /// Applies new routes at once, so that no command runs between a node's first members and its wait for them.
+    /// Applies new routes at once, so that no command runs between a member's coming up and the wait for its clock.
     pub(crate) fn on_routes(&mut self, context: &mut EventContext<'_>) {
-        if self.own_ms.is_some() && !self.is_confirmed {
+        if self.own_ms.is_some() && !self.is_current {
             self.reviewed_us = None;
             self.on_tick(context);
         }
@@ -217,10 +220,12 @@ impl MemberClocks {
         if others == 0 {
             self.trusted_ms = None;
             self.is_confirmed = false;
+            self.is_current = false;
             self.unheard = None;
         } else if self.is_agreed {
             self.trusted_ms = Some(median_ms);
             self.is_confirmed = true;
+            self.is_current = true;
         } else if self.trusted_ms.is_none() {
             self.trusted_ms = Some(own_ms);
         }
@@ -236,8 +241,8 @@ impl MemberClocks {
         let is_missing = |node: &&NodeId| **node != context.common.node && !self.ahead_ms.contains_key(node);
         let missing = routes.members().iter().filter(is_missing);
         let unheard = missing.clone().filter(|node| routes.is_up(**node)).count();
-        // A node that has just started does not know yet which members are up.
-        let awaited = if self.is_confirmed { unheard } else { missing.count() };
+        // A node that has just started or woken does not know yet which members are up.
+        let awaited = if self.is_current { unheard } else { missing.count() };
         let is_news = self.trusted_ms.is_some() && self.unheard.replace(unheard).is_none_or(|before| unheard > before);
         if self.is_agreed || awaited == 0 {
             if self.moved_us != Some(now_us) {

@@ -109,6 +109,7 @@ impl World {
                     return broken(format!("with all volumes back, counter:{counter} is {reply} at n{node}"));
                 }
                 self.tally.keys += 1;
+                self.tally.acknowledged += 1;
             }
         }
         self.check_real_nodes(&real)
