@@ -100,7 +100,9 @@ pub(crate) struct Proposer {
     asked: Asked,
     /// The ballot of a piggybacked prepare, on the client's node, if that may send the accept itself.
     grant: Option<Grant>,
+    /// When the round was forwarded, and the routes fingerprint by which its acceptor was chosen.
     forwarded_us: u64,
+    forwarded_mark: Fingerprint,
     /// That node seemed to be down when the round arrived, so it is probably up again.
     is_sender_back: bool,
     /// The round has abandoned a silent acceptor. It does so only once: over a slow network every acceptor seems
@@ -661,6 +663,9 @@ impl Proposer {
                         self.send_release(context, id);
                         self.waiting.clear();
                         self.has_turned_away = true;
+                    } else if self.has_outdated_acceptor(context) {
+                        self.send_release(context, id);
+                        return self.begin_anew(Clock::ZERO);
                     }
                 } else {
                     // The deadline may have been extended.

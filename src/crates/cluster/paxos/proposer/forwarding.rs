@@ -63,11 +63,20 @@ impl Proposer {
             || others.count() >= usize::from(quorum_size(context.routes, self.partition, n, pr))
     }
 
+    /// Whether newer routes name another proposer than the one that the round waits for. That one may never reply, as to a
+    /// node that has only just joined.
+    pub(super) fn has_outdated_acceptor(&self, context: &EventContext<'_>) -> bool {
+        self.through.is_some()
+            && self.forwarded_mark != context.routes.standing(self.partition).mark
+            && self.first_acceptor(context) != self.through
+    }
+
     pub(super) fn pass_on(&mut self, context: &mut EventContext<'_>, id: Handle, first: NodeId) {
         (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
         self.forwarded_us = context.now.steady_us;
+        self.forwarded_mark = context.routes.standing(self.partition).mark;
         let prepare = Message::ForwardGet {
             hash: self.hash,
             key: &self.key,
