@@ -604,6 +604,12 @@ impl ReplicaStates {
         self.said_of(partition, node) == Some(State::None)
     }
 
+    /// Whether a node holds a partition of which it is no target replica, as far as its states are known here.
+    pub(crate) fn is_handing_off(&self, node: NodeId) -> bool {
+        let holds = |partition: &PartitionId| self.said_of(*partition, node).is_some_and(State::is_any);
+        self.all().filter(holds).any(|partition| !self.target_replicas(partition).contains(&node))
+    }
+
     /// The number of partitions for which `node` may have the only reachable data: no other complete replica is up, too
     /// few are beside a further replica that is gone, or its states are unknown.
     #[must_use]

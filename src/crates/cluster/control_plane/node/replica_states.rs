@@ -214,15 +214,15 @@ impl ControlNode {
     /// The members whose next states cannot wait for their announcements, which come once a second:
     ///
     /// * Those that are handing off. While this node does not know that two holders of a partition have handed it off, a
-    ///   read of a missing key lacks a quorum and waits.
+    ///   read of a missing key lacks a quorum and waits. The announcement of a last handoff may arrive before its states.
     /// * Those that bootstrap as serving replicas beside this node. CASPaxos then has no acceptor to spare, and waits
     ///   while the replicas disagree on which of them are complete.
     /// * All that bootstrap while the cluster grows to its replication factor. A unanimous quorum must know every holder.
-    /// * Those whose announced states are not known yet. The announcement of a last handoff may arrive between two polls.
     fn followed(&self) -> Vec<NodeId> {
         let partial = self.holdings.partial_peers();
         let is_growing = self.is_growing_to_copies();
-        let behind: BTreeSet<NodeId> = self.holdings.behind().map(|(node, ..)| node).collect();
+        let behind = self.holdings.behind().map(|(node, ..)| node);
+        let seem_to_hand_off: BTreeSet<NodeId> = behind.filter(|node| self.holdings.is_handing_off(*node)).collect();
         let mut members = self.tellers();
         members.retain(|node| {
             let summary = self.map.get(*node).and_then(Entry::announced).map(|it| it.holdings).unwrap_or_default();
@@ -230,7 +230,7 @@ impl ControlNode {
             let has_begun = summary.pending > 0 || self.holdings.known_of(*node).0 > Clock::ZERO;
             let has_just_joined = is_growing && self.owners_changed_us.is_some();
             summary.draining > 0
-                || behind.contains(node)
+                || seem_to_hand_off.contains(node)
                 || is_growing && summary.pending > 0
                 || partial.contains(node) && (has_begun || has_just_joined)
         });
