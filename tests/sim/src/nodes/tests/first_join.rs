@@ -106,7 +106,7 @@ fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
 fn a_round_that_outlasts_the_drain_of_its_acceptors_is_prepared_again() -> Outcome {
     let doubts = || -> Outcome<usize> {
         let mut count = 0;
-        for interval_ms in [100, 300, 700] {
+        for interval_ms in [100, 150, 200, 300, 700] {
             let mut world = founder_of(5);
             world.long_commands.arguments_max = Some(4);
             world.long_commands.fixed_duration = Some(250 * MILLISECOND);
