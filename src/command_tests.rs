@@ -7,6 +7,7 @@
 
 #![allow(dead_code, unreachable_pub, unused_imports, reason = "the layers above and the released paths are missing")]
 
+mod bugs;
 pub mod commands;
 pub mod config;
 pub mod limits;
@@ -19,6 +20,7 @@ pub use annulus_node_meta as node_meta;
 mod compat {
     pub(crate) mod in_commands {}
     pub(crate) mod in_data {}
+    pub(crate) mod in_dynamo {}
     pub(crate) mod in_node {}
     pub(crate) mod in_unit {}
 }

@@ -86,7 +86,8 @@ fn a_later_change_of_a_replaced_value_is_evicted_with_its_successor() {
     fleet.publish();
     assert_eq!(fleet.ask(clients[0], "SET k new"), ["+OK|"]);
     let horizon = clock_of(&fleet, 0);
-    fleet.nodes[2].now.unix_ms += 1000;
+    // A step of half a second would make the node wait for the other clocks.
+    fleet.nodes[2].now.unix_ms += 400;
     assert_eq!(fleet.ask(clients[2], "EXPIRE k 1000; GET k"), [":1|", &bulk("old")]);
     assert!(clock_of(&fleet, 2) > horizon);
     [0, 1].into_iter().for_each(|node| evict_up_to(&mut fleet, node, horizon));
