@@ -162,7 +162,7 @@ fn a_write_gives_the_context_of_the_next() {
     }
     let token = text_of(&Token { context: context(&[7]), own: None });
     let expected = format!("|1|$7|context|${}|{token}|", token.len());
-    assert_eq!(reply(|out| write_found_attribute(out, &object(&[(7, None, 0)]), HASH)), expected);
+    assert_eq!(reply(|out| write_read_attribute(out, &object(&[(7, None, 0)]), HASH, u64::MAX)), expected);
 }
 
 #[test]
