@@ -114,7 +114,8 @@ impl<'a> Run<'a> {
         } else if let Err(error) = Checkpoint::begin(store, id) {
             tracing::warn!(%error, "a backup's checkpoint cannot be written");
         }
-        let (next, progress) = (AtomicUsize::new(0), Mutex::new(progress));
+        let next = AtomicUsize::new(0);
+        let progress = Mutex::new(progress);
         Ok(Self { store, id, mode, scrub, unproven, unfinished, next, progress })
     }
 

@@ -17,7 +17,7 @@ use crate::node::view::health::{Fault, Health};
 
 /// A member that has been silent for this long is down. A node that has just started hears all live ones sooner.
 const DOWN_AFTER_US: u64 = 10_000_000;
-/// The longest wait for hints. A node that is full refuses them for good, and so does one whose key would get too large.
+/// The longest wait for hints. A node refuses one for good if its key's siblings would get too large.
 const HINTS_AWAITED_US: u64 = 300_000_000;
 
 /// The progress of this node since it started or lost data.

@@ -83,10 +83,12 @@ fn restarts_that_follow_the_probes_lose_nothing_and_a_restart_of_all_is_reported
         });
         let (line, is_healthy) = admin(*port, "status --check");
         assert!(!is_healthy && line.starts_with("NOT SAFE. Acknowledged writes may be lost"), "{line}");
+        wait_until("may-stop to name the loss", || get(*port, "/health/may-stop").contains("data may be missing"));
     }
     assert!(cluster.node(0).said().contains("acknowledged writes may be lost"));
     let (refusal, has_succeeded) = admin(ports[0], "backup now");
     assert!(!has_succeeded && refusal.contains("the last backup stays the newest"), "{refusal}");
+    wait_until("a forced backup to succeed", || admin(ports[0], "backup now --force").1);
     let (refusal, has_succeeded) = admin(ports[0], "forget loss");
     assert!(!has_succeeded && refusal.contains("GIVE-UP-DATA"), "{refusal}");
     assert!(admin(ports[0], "forget loss GIVE-UP-DATA").1);

@@ -32,7 +32,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{Message, Refusal, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::{Grant, quorum_size};
+use crate::paxos::acceptor::{Grant, majority_of, quorum_size};
 use crate::paxos::drain::Drain;
 use crate::paxos::lease::end_write;
 use crate::replica::{counts_as_owner, join_conflicts};
@@ -255,7 +255,7 @@ impl Put {
             Verdict::Pending => {}
             Verdict::Met => {
                 let (complete_replicas, _) = self.gathered.counted();
-                self.has_gathered_majority = complete_replicas > usize::from(self.quorum.n) / 2;
+                self.has_gathered_majority = complete_replicas >= usize::from(majority_of(self.quorum.n));
                 self.stamp(context, id, None);
             }
             Verdict::Impossible => self.await_nodes(context, None),

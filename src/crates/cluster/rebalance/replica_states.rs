@@ -610,8 +610,8 @@ impl ReplicaStates {
         self.all().filter(holds).any(|partition| !self.target_replicas(partition).contains(&node))
     }
 
-    /// The number of partitions for which `node` may have the only reachable data: no other complete replica is up, too
-    /// few are beside a further replica that is gone, or its states are unknown.
+    /// The number of partitions for which `node` may have the only reachable data: its states are unknown, or fewer
+    /// other complete replicas are up than `needed_without` asks for.
     #[must_use]
     pub fn only_at(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> usize {
         let is_silent = self.members.get(&node).is_some_and(|member| member.silent.is_some());

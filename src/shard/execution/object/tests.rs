@@ -114,7 +114,8 @@ fn what_is_not_there_is_answered_and_deleted_only_where_it_may_be_there_for_othe
     let deleted = object(&[(7, None, 0)]);
     let expired = object(&[(7, Some("old"), NOW), (8, None, 0)]);
     // A blind delete that has read a majority covers the Paxos writes below its clock.
-    let (tombstone, mut fenced) = (Dot::new(Clock::from_raw(7).unwrap(), Actor::new(1, 1)), Vec::new());
+    let tombstone = Dot::new(Clock::from_raw(7).unwrap(), Actor::new(1, 1));
+    let mut fenced = Vec::new();
     let mut context = Context::default();
     context.insert(tombstone);
     context.insert(Dot::new(tombstone.clock.previous(), Actor::CLAIMS));

@@ -179,6 +179,11 @@ fn failed_runs_upload_each_partition_once() {
         scene.run().unwrap_err();
         let layers = scene.leftovers().into_iter().filter(|name| name.starts_with("data"));
         assert_eq!(layers.count(), 2, "the two objects of one layer");
+        let checkpoints = Checkpoint::list(&scene.backups.store).unwrap();
+        let with_progress = checkpoints.iter().filter(|checkpoint| checkpoint.manifest.is_some());
+        assert_eq!(with_progress.count(), 1, "those of resumed runs are only marks");
+        assert!(checkpoints.len() <= 2, "retention deletes a mark after a day");
+        assert_eq!(scene.leftovers().len(), 2 + checkpoints.len());
         scene.backups.now_ms += DAY_MS - 9;
     }
     scene.state().refused = Some("data/00000");

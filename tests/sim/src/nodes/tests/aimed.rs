@@ -50,7 +50,8 @@ fn a_watched_multi_that_extends_an_expiry_does_not_abort_itself() {
 fn one_of_two_watched_multis_that_extend_an_expiry_succeeds() {
     let (mut world, clients) = cluster::<3>(1);
     for (step, rivals) in [[0, 1], [1, 2], [2, 0]].into_iter().cycle().take(18).enumerate() {
-        let (key, rivals) = (format!("key{step}"), rivals.map(|node| clients[node]));
+        let key = format!("key{step}");
+        let rivals = rivals.map(|node| clients[node]);
         world.ask(clients[0], &format!("DYN.CONSISTENCY W 3; SET {key} old EX 100"));
         for client in rivals {
             world.ask(client, &format!("WATCH {key}; MULTI; SET {key} new EX 200"));
@@ -68,7 +69,9 @@ fn one_of_two_watched_multis_that_extend_an_expiry_succeeds() {
 fn a_watched_multi_that_extends_a_hash_notices_a_new_expiry_of_its_key() {
     let (mut world, clients) = cluster::<3>(1);
     for step in 0..30 {
-        let (key, watcher, rival) = (format!("key{step}"), clients[step % 3], clients[(step + 1) % 3]);
+        let key = format!("key{step}");
+        let watcher = clients[step % 3];
+        let rival = clients[(step + 1) % 3];
         world.ask(rival, &format!("DYN.CONSISTENCY W 3; HSETEX {key} EX 1000 FIELDS 1 f 1"));
         world.ask(watcher, &format!("WATCH {key}; MULTI; TTL {key}; HSET {key} g 1"));
         world.say(watcher, "EXEC");
@@ -102,7 +105,8 @@ fn a_watched_multi_that_extends_an_expiry_notices_a_write_during_its_stall() {
     for step in 0..60 {
         let key = format!("key{step}");
         let replicas = world.replicas_of(&key);
-        let (stalled, rival) = (replicas[step % 3], clients[replicas[(step + 1) % 3]]);
+        let stalled = replicas[step % 3];
+        let rival = clients[replicas[(step + 1) % 3]];
         world.ask(rival, &format!("DYN.CONSISTENCY W 3; SET {key} old EX 100"));
         world.ask(clients[stalled], &format!("WATCH {key}; MULTI; SET {key} mine EX 200"));
         world.say(clients[stalled], "EXEC");
@@ -116,22 +120,26 @@ fn a_watched_multi_that_extends_an_expiry_notices_a_write_during_its_stall() {
 }
 
 /// How often a command returns a token that a SET at another node writes at about the same time, for several delays of the
-/// SET's links and of the first command. A third node sets the key too.
-fn deliveries_of_tokens(command: &str) -> Vec<usize> {
+/// SET's links and of the first command. A third node may send a rival command.
+fn deliveries_of_tokens(command: &str, rival: Option<&str>) -> Vec<usize> {
     let (mut world, clients) = cluster::<3>(1);
     let deliveries = |step: u64| {
         let key = format!("key{step}");
         let mut random = Random::new(step, Consumer::Faults, 0);
-        let (mut replicas, poll) = (world.replicas_of(&key), command.replace("$k", &key));
+        let poll = command.replace("$k", &key);
+        let mut replicas = world.replicas_of(&key);
         random.shuffle(&mut replicas);
-        let (consumer, producer) = (clients[replicas[0]], clients[replicas[1]]);
+        let consumer = clients[replicas[0]];
+        let producer = clients[replicas[1]];
         for link in &mut world.network.links[replicas[1]] {
             link.slow_until = world.now + 10 * MILLISECOND;
             link.slow_delay = *random.pick(&[0, MILLISECOND / 2, 2 * MILLISECOND]);
         }
         world.say(producer, &format!("SET {key} token"));
         world.run_for(random.waiting(MILLISECOND / 4));
-        world.begin(replicas[2], &format!("SET {key} rival"));
+        if let Some(rival) = rival {
+            world.begin(replicas[2], &rival.replace("$k", &key));
+        }
         let mut polls = Vec::new();
         while world.replies(producer).is_empty() {
             world.say(consumer, &poll);
@@ -146,10 +154,13 @@ fn deliveries_of_tokens(command: &str) -> Vec<usize> {
 #[test]
 fn a_set_that_a_poll_has_consumed_is_not_written_again() {
     for command in ["GETDEL $k", "GETSET $k taken"] {
-        let deliveries = deliveries_of_tokens(command);
-        assert!(deliveries.contains(&1) && !deliveries.contains(&2), "{command}: {deliveries:?}");
+        assert_eq!(deliveries_of_tokens(command, None), [1; 100], "{command}");
+        // A rival SET may replace the token before a poll gets it.
+        let rival = Some("SET $k rival");
+        let deliveries = deliveries_of_tokens(command, rival);
+        assert_eq!(deliveries.iter().max(), Some(&1), "{command}: {deliveries:?}");
         let _on = annulus::deliberate_bug("consumed-set-repeated").unwrap().switch_on();
-        assert!(deliveries_of_tokens(command).contains(&2), "{command}");
+        assert!(deliveries_of_tokens(command, rival).contains(&2), "{command}");
     }
 }
 
