@@ -9,7 +9,7 @@ pub(super) mod relay;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use annulus_cluster::data_plane::message::{may_wait, partition_of};
+use annulus_cluster::data_plane::message::{Unverified, may_wait, partition_of};
 
 use self::relay::Relay;
 use super::core::Core;
@@ -57,6 +57,10 @@ impl Links {
     ) -> bool {
         let now_us = core.now_us();
         let sent = match channel {
+            // A batch has several partitions. It waits behind no large value, so no later message overtakes it.
+            Channel::Data if Unverified::new(bytes).is_batch() => {
+                self.peers.send(peer, address, channel, bytes, now_us)
+            }
             // A client's commands for one key keep their order, whatever their lengths.
             Channel::Data => {
                 let way = (channel, partition_of(bytes).unwrap_or(0).into());

@@ -79,6 +79,16 @@ impl Gathered {
             self.tell(core, execution);
             return execution.tell(core, Event::Message { from, bytes });
         }
+        if let Some(writes) = Unverified::new(bytes).likely_writes() {
+            self.tell(core, execution);
+            for (partition, hash, is_accept) in writes.filter(|(partition, ..)| is_own(core, *partition)) {
+                self.keys.push(Key { bytes: &[], partition, hash });
+                self.has_paxos |= is_accept;
+            }
+            self.writes = true;
+            self.tell(core, execution);
+            return execution.tell(core, Event::Message { from, bytes });
+        }
         let key = Unverified::new(bytes).likely_key().filter(|(partition, _)| is_own(core, *partition));
         if bytes.len() > SHORT_BYTES || key.is_none() && self.ends.is_empty() {
             self.tell(core, execution);

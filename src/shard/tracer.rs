@@ -12,7 +12,7 @@
 
 use std::cell::RefCell;
 
-use annulus_cluster::base::ids::{Home, NodeId, StoreToken};
+use annulus_cluster::base::ids::{Home, NodeId, RequestId, StoreToken};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Reach};
 use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::data_plane::message::{ForwardOutcome, Header, Message, Unverified, WriteOutcome};
@@ -167,15 +167,25 @@ impl Recording {
     }
 
     fn on_message(&mut self, peer: NodeId, direction: Direction, bytes: &[u8], now_us: u64) {
-        let Ok((Header { request, .. }, message)) = Unverified::with_horizons(bytes).0.check(usize::MAX) else {
-            return;
-        };
+        let visit = |header: Header, message| self.on_decoded(peer, direction, header.request, &message, now_us);
+        // The protocol counts a bad message.
+        let _ = Unverified::with_horizons(bytes).0.check_each(usize::MAX, visit);
+    }
+
+    fn on_decoded(
+        &mut self,
+        peer: NodeId,
+        direction: Direction,
+        request: RequestId,
+        message: &Message<'_>,
+        now_us: u64,
+    ) {
         let sent = Operation::Sent { to: peer.raw(), request: request.0 };
         let received = Operation::Received { from: peer.raw(), request: request.0 };
         let (begun, answered) = if direction == Direction::Out { (sent, received) } else { (received, sent) };
-        if let Some(outcome) = outcome_of(&message) {
+        if let Some(outcome) = outcome_of(message) {
             self.close(answered, outcome, now_us);
-        } else if let Some((step, detail)) = step_of(&message, self.hash) {
+        } else if let Some((step, detail)) = step_of(message, self.hash) {
             self.open(begun, step, detail, now_us);
             if matches!(message, Message::Repair { .. }) {
                 // A repair gets no reply.

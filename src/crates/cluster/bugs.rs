@@ -27,6 +27,23 @@ pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-se
 /// A SET that expires replaces only the Paxos writes that it has seen, so one in doubt shows the old value after it.
 pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
 
+/// A replica acknowledges a batch when its first write is stored.
+pub(crate) const BATCH_ACKED_AT_FIRST_WRITE: Bug = Bug::new("batch-acked-at-first-write");
+/// The acknowledgement of a batch reports no refusal and no conflict.
+pub(crate) const BATCH_HIDES_OUTCOME: Bug = Bug::new("batch-hides-outcome");
+/// The acknowledgement of a batch does not say that the replica has other routes for an entry.
+pub(crate) const BATCH_HIDES_ROUTES: Bug = Bug::new("batch-hides-routes");
+/// A batch and its acknowledgement carry no eviction horizons.
+pub(crate) const BATCH_LACKS_HORIZONS: Bug = Bug::new("batch-lacks-horizons");
+/// A batch takes any two writes of one key, so the replica misses a conflict between them.
+pub(crate) const BATCH_REPEATS_KEY: Bug = Bug::new("batch-repeats-key");
+/// A message is sent ahead of an open batch with an earlier write of its partition.
+pub(crate) const MESSAGE_OVERTAKES_BATCH: Bug = Bug::new("message-overtakes-batch");
+/// A write on the fast path counts a replica that has other routes.
+pub(crate) const FAST_PATH_IGNORES_ROUTES: Bug = Bug::new("fast-path-ignores-routes");
+/// A write on the fast path waits for a lost copy for ever.
+pub(crate) const FAST_PATH_NEVER_LATE: Bug = Bug::new("fast-path-never-late");
+
 /// The bugs that this crate declares. The variants of `Mutation` are not among them.
 pub const DELIBERATE_BUGS: &[Bug] = &[
     CREATED_VALUE_HIDES_SET,
@@ -38,4 +55,12 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     FIRST_CLOCK_TRUSTED,
     BALLOTS_KEEP_FIRST_CLOCK,
     FOUNDINGS_MERGE,
+    BATCH_ACKED_AT_FIRST_WRITE,
+    BATCH_HIDES_OUTCOME,
+    BATCH_HIDES_ROUTES,
+    BATCH_LACKS_HORIZONS,
+    BATCH_REPEATS_KEY,
+    MESSAGE_OVERTAKES_BATCH,
+    FAST_PATH_IGNORES_ROUTES,
+    FAST_PATH_NEVER_LATE,
 ];

@@ -10,4 +10,5 @@ pub(crate) mod put;
 pub(crate) mod read_repair;
 pub(crate) mod read_resolver;
 pub(crate) mod requests;
+pub(crate) mod write_batches;
 pub(crate) mod written_objects;

@@ -10,12 +10,13 @@
 
 pub(crate) mod hinted_handoff;
 pub(crate) mod revival;
+pub(crate) mod writes;
 
 use annulus_object::{Actor, Clock, Dot, ObjectView, encode_object};
 use smallvec::SmallVec;
 
 use crate::base::feature::Feature;
-use crate::base::ids::{Home, NodeId, StoreToken};
+use crate::base::ids::{Fingerprint, Home, NodeId, StoreToken};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::bugs;
@@ -24,21 +25,22 @@ use crate::coordinator::put::merge_into;
 use crate::data_plane::event::{Key, StoreFailure};
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::local_versions::LocalVersions;
-use crate::data_plane::message::{
-    DigestReplies, DigestReply, DigestRequest, DigestRequests, Header, Message, Refusal, WriteOutcome,
-};
+use crate::data_plane::message::{DigestReplies, DigestReply, DigestRequest, DigestRequests, Header, Message, Refusal};
 use crate::data_plane::versions::{Versions, VersionsView};
 use crate::gc::purged_versions::{Left, without_purged};
 use crate::paxos::acceptor::{is_acceptor, promise};
 use crate::paxos::drain::Drain;
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
 use crate::replica::revival::{has_rewrite, without_revived};
+use crate::replica::writes::{WriteRequest, WriteRequests};
 
 /// How a coordinator asks for an object to be stored.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteMode {
     /// As a hint for this node, or else as a replica.
     pub(crate) target: Option<NodeId>,
+    /// The fingerprint of the coordinator's routes.
+    pub(crate) mark: Fingerprint,
     /// As a Paxos accept, which is refused if a higher ballot was promised.
     pub(crate) is_claimed: bool,
     /// With an acknowledgement before the commit.
@@ -47,16 +49,11 @@ pub(crate) struct WriteMode {
     pub(crate) is_admitted: bool,
 }
 
-/// A store operation that a coordinator waits for.
+/// The read of an object that a coordinator waits for.
 #[derive(Debug, Default)]
-struct Operation {
+struct ObjectRead {
     from: Option<NodeId>,
     asked: Header,
-    is_stable: bool,
-    /// It stores a Paxos accept whose round may depend on this node.
-    is_accept: bool,
-    /// The newest version here that the write does not cover.
-    beside: Option<Dot>,
     /// The number of local reads in flight, and their merged result; `None` once one has failed.
     loads: u8,
     object: Option<Vec<u8>>,
@@ -75,7 +72,8 @@ struct UnsentPromise {
 
 /// A replica's operations.
 pub(crate) struct Replica {
-    operations: Slab<Operation>,
+    writes: WriteRequests,
+    reads: Slab<ObjectRead>,
     unsent_promises: Vec<UnsentPromise>,
     held: LocalVersions,
     stored: Versions,
@@ -86,7 +84,8 @@ pub(crate) struct Replica {
 impl Replica {
     pub(crate) fn new(operations_max: usize) -> Self {
         Self {
-            operations: Slab::new(Kind::Replica, operations_max),
+            writes: WriteRequests::new(operations_max),
+            reads: Slab::new(Kind::Replica, operations_max),
             unsent_promises: Vec::new(),
             held: LocalVersions::default(),
             stored: Versions::default(),
@@ -97,12 +96,12 @@ impl Replica {
 
     /// The number of operations in flight.
     pub(crate) fn len(&self) -> usize {
-        self.operations.len() + self.unsent_promises.len()
+        self.writes.len() + self.reads.len() + self.unsent_promises.len()
     }
 
     /// Whether an accept of a draining partition is being stored.
     pub(crate) fn has_accept(&self, drain: &Drain) -> bool {
-        self.operations.iter().any(|operation| operation.is_accept && drain.includes(operation.asked.partition))
+        self.writes.has_accept(drain)
     }
 
     /// Promises that wait count against the same limit as operations.
@@ -110,29 +109,38 @@ impl Replica {
         self.len() < context.common.limits.replica_operations_max
     }
 
-    /// Stores a coordinator's write.
+    /// Begins the writes of a coordinator's message. [`Replica::on_write`] follows for each, and then
+    /// [`Replica::submit_writes`].
+    pub(crate) fn begin_writes(&mut self, from: NodeId, asked: &Header, is_batch: bool) -> WriteRequest {
+        self.writes.begin(from, asked, is_batch)
+    }
+
+    pub(crate) fn submit_writes(&mut self, context: &mut EventContext<'_>, request: WriteRequest) {
+        self.writes.submit(context, request);
+    }
+
+    /// Stores or refuses a coordinator's write.
     pub(crate) fn on_write(
         &mut self,
         context: &mut EventContext<'_>,
-        (from, asked): (NodeId, &Header),
+        request: &mut WriteRequest,
         mode: WriteMode,
         key: &Key<'_>,
         object: &[u8],
     ) {
-        let WriteMode { target, is_claimed, .. } = mode;
+        let WriteMode { target, mark, is_claimed, .. } = mode;
         // Rounds that go on without this node's promise must not prolong its drain.
         let is_awaited = is_claimed
             && (!context.common.drain.includes(key.partition) || context.common.acceptor.awaits_accept(key.hash));
-        if is_claimed && !is_promised(context, asked, key, object) && !mutated(Mutation::PromisedWriteTaken) {
-            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(Refusal::Promised)));
-            return;
+        if is_claimed && !is_promised(context, mark, key, object) && !mutated(Mutation::PromisedWriteTaken) {
+            return request.refuse(key.partition, mark, Refusal::Promised);
         }
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
             Some(_) => Left::Object(object),
             None => self.admit(context, key, object, &mut rest),
         };
-        let is_checked = target.is_none() && context.routes.reports_conflicts_to(from);
+        let is_checked = target.is_none() && context.routes.reports_conflicts_to(request.from());
         let mut beside = if is_checked { self.newest_beside(context, key, object) } else { None };
         if is_checked
             && !is_claimed
@@ -141,7 +149,7 @@ impl Replica {
             let written = ObjectView::checked_before(object).context().highest();
             beside = Some(join_conflicts(beside, promised, written));
         }
-        self.keep(context, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
+        self.keep(context, request, WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
         self.encoded = rest;
     }
 
@@ -202,42 +210,33 @@ impl Replica {
     fn keep(
         &mut self,
         context: &mut EventContext<'_>,
-        (from, asked): (NodeId, &Header),
-        WriteMode { target, is_claimed, is_early, is_admitted }: WriteMode,
+        request: &mut WriteRequest,
+        WriteMode { target, mark, is_claimed, is_early, is_admitted }: WriteMode,
         beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
     ) {
         let (object, mut refusal) = match left {
-            Left::Object(object) => (object, self.refusal(context, asked.partition, (target, object))),
+            Left::Object(object) => (object, self.refusal(context, key.partition, (target, object))),
             Left::Others(others) => (others, Some(Refusal::Floor)),
         };
         context.common.counters.strays += u64::from(refusal == Some(Refusal::Floor));
         if mutated(Mutation::SiblingCapOnMerge) && self.is_above_cap(context, key, object) {
             refusal = Some(Refusal::Busy);
         }
-        let handle = if refusal.is_none() && self.has_room(context) { self.operations.reserve() } else { None };
-        let Some(handle) = handle else {
-            let refusal = refusal.unwrap_or(Refusal::Busy);
-            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(refusal)));
-            return;
-        };
-        if mutated(Mutation::ReplicaAcksBeforeDurable) {
-            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Stored { is_durable: true }));
+        let has_room = |stores| self.len() + stores < context.common.limits.replica_operations_max;
+        if refusal.is_some() || !request.stores().is_some_and(has_room) {
+            return request.refuse(key.partition, mark, refusal.unwrap_or(Refusal::Busy));
         }
         context.common.counters.hints_taken += u64::from(target.is_some());
-        let operation = self.operations.get(handle).expect("just allocated");
-        assert!(operation.loads == 0, "an operation ends after its reads");
-        (operation.from, operation.asked) = (Some(from), *asked);
-        operation.is_stable = context.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
-        operation.beside = beside;
-        operation.is_accept = is_claimed;
+        let is_durable = context.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
+        let token = request.store(key.partition, mark, (is_durable, beside), is_claimed);
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
         assert!(target != Some(context.common.node), "this node stores its own writes as a replica, never as hints");
         let is_admitted = is_admitted && !mutated(Mutation::AdmittedWriteRefused);
-        store(context, handle.token(0).early_if(is_early).admitted_if(is_admitted), home, key, object);
+        store(context, token.early_if(is_early).admitted_if(is_admitted), home, key, object);
     }
 
     /// Whether a merge would exceed the sibling limit.
@@ -409,17 +408,16 @@ impl Replica {
     ) {
         self.held.look_up(&*context.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
-        let handle = if homes.is_empty() || !self.has_room(context) { None } else { self.operations.reserve() };
+        let handle = if homes.is_empty() || !self.has_room(context) { None } else { self.reads.reserve() };
         let Some(handle) = handle else {
             // Either the key is absent (an empty object), or the replica is overloaded (`None`).
             let object = homes.is_empty().then_some(&[][..]);
             return reply_with_object(context, from, asked, object);
         };
-        let operation = self.operations.get(handle).expect("just allocated");
-        (operation.from, operation.asked) = (Some(from), *asked);
-        operation.is_accept = false;
-        operation.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
-        operation.object.get_or_insert_default().clear();
+        let read = self.reads.get(handle).expect("just allocated");
+        (read.from, read.asked) = (Some(from), *asked);
+        read.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
+        read.object.get_or_insert_default().clear();
         homes.into_iter().for_each(|home| context.load(handle.token(0), home, key));
     }
 
@@ -427,40 +425,30 @@ impl Replica {
     pub(crate) fn on_stored(
         &mut self,
         context: &mut EventContext<'_>,
-        handle: Handle,
+        write: (Handle, u8),
         result: Result<(), StoreFailure>,
     ) {
-        let Some(operation) = self.operations.get(handle) else { return };
-        let is_durable = operation.is_stable;
-        let outcome = match (result, operation.beside) {
-            (Ok(()), None) => WriteOutcome::Stored { is_durable },
-            (Ok(()), Some(newest)) => WriteOutcome::StoredBeside { is_durable, newest },
-            (Err(_), _) => WriteOutcome::Refused(Refusal::Store),
-        };
-        let from = operation.from.expect("every operation was asked for");
-        context.report_fullness(from, operation.asked.partition);
-        context.reply(from, &operation.asked, &Message::WriteReply(outcome));
-        self.operations.release(handle);
+        self.writes.on_stored(context, write, result);
     }
 
     /// Handles the result of a local read, and replies after the last one.
     pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, handle: Handle, object: Option<&[u8]>) {
         let keep = context.common.limits.buffer_keep_bytes;
-        let Some(operation) = self.operations.get(handle) else { return };
+        let Some(read) = self.reads.get(handle) else { return };
         let object = object.or_else(|| mutated(Mutation::LoadFailureAsAbsent).then_some(&[][..]));
-        let merged = operation.object.as_mut().zip(object).is_some_and(|(merged, object)| merge_into(merged, object));
+        let merged = read.object.as_mut().zip(object).is_some_and(|(merged, object)| merge_into(merged, object));
         if !merged {
-            operation.object = None;
+            read.object = None;
         }
-        assert!(operation.loads > 0, "a read of the store ends once");
-        operation.loads -= 1;
-        if operation.loads > 0 {
+        assert!(read.loads > 0, "a read of the store ends once");
+        read.loads -= 1;
+        if read.loads > 0 {
             return;
         }
-        let from = operation.from.expect("every operation was asked for");
-        reply_with_object(context, from, &operation.asked, operation.object.as_deref());
-        operation.object.iter_mut().for_each(|object| crate::coordinator::compose::shrink(object, keep));
-        self.operations.release(handle);
+        let from = read.from.expect("every operation was asked for");
+        reply_with_object(context, from, &read.asked, read.object.as_deref());
+        read.object.iter_mut().for_each(|object| crate::coordinator::compose::shrink(object, keep));
+        self.reads.release(handle);
     }
 }
 
@@ -471,9 +459,9 @@ fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Heade
 }
 
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
-fn is_promised(context: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
+fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
-    is_acceptor(context, key.partition, asked.fingerprint)
+    is_acceptor(context, key.partition, mark)
         && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 

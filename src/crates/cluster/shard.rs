@@ -10,6 +10,7 @@ mod forwarded;
 mod locks;
 mod messages;
 mod silent_peers;
+mod writes;
 
 use annulus_object::{Actor, Context, Database, Fullness};
 
@@ -28,6 +29,7 @@ use crate::coordinator::large_reads::{self, LargeReads};
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::read_resolver::Nodes;
 use crate::coordinator::requests::Requests;
+use crate::coordinator::write_batches::WriteBatches;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::dot_assignment::DotAssigner;
@@ -117,6 +119,7 @@ impl Shard {
             leases: Leases::default(),
             drain: Drain::default(),
             large_reads: LargeReads::new(),
+            write_batches: WriteBatches::new(&limits),
             contentions: Default::default(),
             awaits_clocks: false,
             client_requests_max: client_share(limits.requests_max),
@@ -196,7 +199,7 @@ impl Shard {
             }
             Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(context, token, is_taken),
             Event::ClockKept => self.parts.resume_promises(context),
-            Event::TurnEnds => self.parts.requests.send_digest_batches(context),
+            Event::TurnEnds => self.parts.send_batches(context),
             Event::Tick => self.parts.on_tick(context),
             Event::Liveness { node, up: true } => {
                 context.common.silent.remove(node);
@@ -333,10 +336,16 @@ impl Shard {
         self.common.acceptor.prefetch(hashes);
     }
 
-    /// Whether batched digest reads are waiting for [`Event::TurnEnds`] to be sent.
+    /// Whether batched writes or digest reads are waiting for [`Event::TurnEnds`] to be sent.
     #[must_use]
     pub fn gathers_questions(&self) -> bool {
-        self.parts.requests.has_open_digest_batches()
+        self.common.write_batches.has_open() || self.parts.requests.has_open_digest_batches()
+    }
+
+    /// Lets at most so many writes share a message.
+    #[cfg(feature = "testing")]
+    pub fn limit_write_batches(&mut self, entries_max: usize) {
+        self.common.write_batches.entries_max = entries_max.clamp(1, crate::data_plane::message::BATCH_ENTRIES_MAX);
     }
 
     /// The number of anti-entropy exchanges in flight that this core started.
@@ -412,7 +421,8 @@ impl Parts {
     #[inline(never)]
     fn on_tick(&mut self, context: &mut EventContext<'_>) {
         context.common.acceptor.begin(&*context.store, context.now.unix_ms);
-        self.requests.send_digest_batches(context);
+        self.send_batches(context);
+        self.requests.watch_writes(context);
         // The log write that was to persist the clock may have failed.
         self.resume_promises(context);
         self.requests.prune_leases(context);
@@ -430,6 +440,11 @@ impl Parts {
         self.exchanges.on_tick(context);
         self.horizons.on_tick(context);
         context.with_rebalancer(Rebalancer::on_tick);
+    }
+
+    fn send_batches(&mut self, context: &mut EventContext<'_>) {
+        context.seal_batches();
+        self.requests.send_digest_batches(context);
     }
 
     fn on_put(&mut self, context: &mut EventContext<'_>, put: &Put<'_>, options: RequestOptions) {
@@ -494,11 +509,12 @@ impl Parts {
         large_reads::on_unsent(context, Origin::Forward { from: to, session, request });
         let Some(id) = Handle::of_request(request).filter(|_| session == context.common.session) else { return };
         match id.kind {
-            Kind::Put | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
+            Kind::Put | Kind::WriteBatch | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
                 self.requests.on_unsent(context, id, to)
             }
             Kind::Handover => self.hints.on_outcome(context, id, to, WriteOutcome::Refused(Refusal::Busy)),
             Kind::Replica
+            | Kind::ReplicaWrite
             | Kind::Exchange
             | Kind::Supply
             | Kind::CatchUp
@@ -516,7 +532,7 @@ impl Parts {
         let Some((id, part)) = Handle::of_token(token) else { return };
         match id.kind {
             Kind::Put => self.requests.on_stored(context, (id, part), result),
-            Kind::Replica => self.replica.on_stored(context, id, result),
+            Kind::ReplicaWrite => self.replica.on_stored(context, (id, part), result),
             Kind::Handover => self.hints.on_stored(context, id, result),
             Kind::Get
             | Kind::Forward
@@ -527,6 +543,8 @@ impl Parts {
             | Kind::Taking
             | Kind::Floor
             | Kind::Claim
+            | Kind::Replica
+            | Kind::WriteBatch
             | Kind::DigestBatch => {
                 unreachable!("they store nothing that is waited for")
             }
@@ -552,6 +570,8 @@ impl Parts {
             | Kind::Batch
             | Kind::Taking
             | Kind::Floor
+            | Kind::WriteBatch
+            | Kind::ReplicaWrite
             | Kind::DigestBatch => {
                 unreachable!("they read no objects")
             }

@@ -18,11 +18,11 @@ fuzz_target!(|data: &[u8]| {
 });
 
 fn check(bytes: &[u8]) {
-    if let Ok((header, message)) = Unverified::new(bytes).check(BYTES_MAX) {
+    let _ = Unverified::new(bytes).check_each(BYTES_MAX, |header, message| {
         assert!(bytes.len() <= BYTES_MAX);
         let mut again = Vec::new();
         message.encode(&header, &mut again);
         let (same_header, same) = Unverified::new(&again).check(BYTES_MAX).expect("what is encoded is accepted");
         assert_eq!((same_header, same), (header, message));
-    }
+    });
 }

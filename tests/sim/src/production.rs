@@ -125,10 +125,19 @@ impl<S: Store> Protocol<S> for Production {
     }
 
     fn describe(bytes: &[u8]) -> Described {
-        match Unverified::new(bytes).check(usize::MAX) {
-            Ok((_, message)) => describe(&message),
-            Err(error) => Described { before: format!("bytes that are no message: {error}"), ..Described::default() },
+        let mut all = Vec::new();
+        if let Err(error) = Unverified::new(bytes).check_each(usize::MAX, |_, message| all.push(describe(&message))) {
+            return Described { before: format!("bytes that are no message: {error}"), ..Described::default() };
         }
+        if all.len() == 1 {
+            return all.remove(0);
+        }
+        let text = |one: Described| {
+            let dots = one.dots.map(|dots| format!(" {dots:?}")).unwrap_or_default();
+            format!("{}{dots}{}", one.before, one.after)
+        };
+        let texts: Vec<String> = all.into_iter().map(text).collect();
+        Described { before: format!("batch: {}", texts.join("; ")), ..Described::default() }
     }
 }
 

@@ -67,6 +67,8 @@ pub enum Feature {
     RetainedValues,
     /// A replica reports its promises to a plain write, whose second round can tell them from versions (rule S25).
     PromiseReports,
+    /// The copies of several writes share a message and its acknowledgement.
+    WriteBatches,
 }
 
 impl Feature {
@@ -96,7 +98,7 @@ impl Feature {
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,
-            Self::NumberedSettings | Self::RetainedValues | Self::PromiseReports => 11,
+            Self::NumberedSettings | Self::RetainedValues | Self::PromiseReports | Self::WriteBatches => 11,
         }
     }
 }

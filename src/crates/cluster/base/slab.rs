@@ -27,10 +27,13 @@ pub(crate) enum Kind {
     Floor,
     Claim,
     DigestBatch,
+    WriteBatch,
+    ReplicaWrite,
 }
 
 impl Kind {
-    const ALL: [Kind; 13] = [
+    /// In the order of their declaration.
+    const ALL: [Kind; 15] = [
         Kind::Put,
         Kind::Get,
         Kind::Forward,
@@ -44,6 +47,8 @@ impl Kind {
         Kind::Floor,
         Kind::Claim,
         Kind::DigestBatch,
+        Kind::WriteBatch,
+        Kind::ReplicaWrite,
     ];
 }
 
@@ -73,12 +78,22 @@ impl Handle {
         token
     }
 
+    /// The token of one of up to 64 operations. Its `part` leaves out the two bits that mark a token.
+    pub(crate) fn numbered_token(self, number: u8) -> StoreToken {
+        assert!(number < 64, "six bits of a part are free");
+        self.token(number & 0x0f | (number & 0x30) << 2)
+    }
+
+    /// The number of the [`Handle::numbered_token`] with this `part`.
+    pub(crate) const fn number_of(part: u8) -> u8 {
+        part & 0x0f | part >> 2 & 0x30
+    }
+
     /// ```text
     /// kind 4 (from 1) │ part 8 │ slot 20 │ generation 32
     /// ```
     fn pack(self, part: u8) -> u64 {
-        let kind = Kind::ALL.iter().position(|kind| *kind == self.kind).expect("all kinds are listed") as u64 + 1;
-        kind << 60 | u64::from(part) << 52 | u64::from(self.slot) << 32 | u64::from(self.generation)
+        (self.kind as u64 + 1) << 60 | u64::from(part) << 52 | u64::from(self.slot) << 32 | u64::from(self.generation)
     }
 
     /// The handle that [`Slab::renew`] gives the same request.
@@ -186,6 +201,20 @@ impl<T: Default> Slab<T> {
         self.is_live(slot).then(|| Handle { kind: self.kind, slot, generation: self.places[slot as usize].generation })
     }
 
+    /// The first request in a slot at or after this one.
+    pub(crate) fn first_from(&self, slot: u32) -> Option<Handle> {
+        let first_word = slot as usize / 64;
+        let mut skipped = slot % 64;
+        for (word, bits) in self.live.iter().enumerate().skip(first_word) {
+            let bits = bits >> skipped << skipped;
+            if bits != 0 {
+                return self.at(64 * word as u32 + bits.trailing_zeros());
+            }
+            skipped = 0;
+        }
+        None
+    }
+
     /// The number of slots that were ever in use.
     pub(crate) fn slots(&self) -> u32 {
         self.places.len() as u32
@@ -220,6 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn a_scan_finds_exactly_the_requests_in_flight() {
+        let mut slab: Slab<()> = Slab::new(Kind::Put, 200);
+        let kept = [0, 63, 64, 199];
+        let all: Vec<Handle> = std::iter::from_fn(|| slab.reserve()).collect();
+        all.into_iter().filter(|handle| !kept.contains(&handle.slot())).for_each(|handle| slab.release(handle));
+        let found = std::iter::successors(slab.first_from(0), |last| slab.first_from(last.slot() + 1));
+        assert_eq!(found.map(Handle::slot).collect::<Vec<_>>(), kept);
+    }
+
+    #[test]
     fn numbers_come_back_as_they_went() {
         let mut slab: Slab<()> = Slab::new(Kind::Replica, 8);
         for _ in 0..5 {
@@ -228,6 +267,14 @@ mod tests {
         let handle = slab.reserve().unwrap();
         assert_eq!(Handle::of_request(handle.request()), Some(handle));
         assert_eq!(Handle::of_token(handle.token(0x83)), Some((handle, 0x83)));
+        for number in 0..64 {
+            let (same, part) =
+                Handle::of_token(handle.numbered_token(number).early_if(true).admitted_if(true)).unwrap();
+            assert_eq!((same, Handle::number_of(part)), (handle, number));
+        }
+        for kind in Kind::ALL {
+            assert_eq!(Handle::of_request(Handle { kind, ..handle }.request()), Some(Handle { kind, ..handle }));
+        }
         assert_eq!(Handle::of_token(StoreToken::NOBODY), None);
         assert_eq!(Handle::of_request(RequestId(u64::MAX)), None);
     }

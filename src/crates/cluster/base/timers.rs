@@ -72,6 +72,11 @@ impl Timers {
         self.len += 1;
     }
 
+    /// Whether the slot has a deadline.
+    pub(crate) fn is_set(&self, place: u32) -> bool {
+        self.entries.get(place as usize).is_some_and(|entry| entry.list != NONE)
+    }
+
     /// Cancels the slot's deadline.
     pub(crate) fn clear(&mut self, place: u32) {
         let Some(&entry) = self.entries.get(place as usize) else { return };

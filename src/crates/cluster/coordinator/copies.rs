@@ -7,6 +7,8 @@
 //! count for W, because the coordinator counts already. Under load, the coordinator does this earlier for acknowledged
 //! writes. A copy without even a hint is left to anti-entropy.
 //!
+//! While all replicas are healthy, a write needs none of this, and takes the `fast_path`.
+//!
 //! Fallbacks are often nearer than the replica of another zone. So a write whose copies are all in one zone is not
 //! acknowledged while a node of another zone may still reply in time, and fallbacks in other zones are asked first.
 //!
@@ -26,22 +28,26 @@
 //!
 //! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
+mod fast_path;
 mod timeouts;
 
 use annulus_object::{Fullness, ObjectView};
 use smallvec::SmallVec;
 
+use self::fast_path::Acks;
+pub(crate) use self::fast_path::Progress;
 pub(crate) use self::timeouts::Urgency;
 use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId, RequestId, StoreToken};
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::coordinator::write_batches::{BatchedCopy, COPY_BYTES_MAX};
 use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{Message, WRITE_KEY_AT, declared_bytes};
+use crate::data_plane::message::{BatchEntry, Message, WRITE_KEY_AT, declared_bytes};
 use crate::data_plane::quorum::{Keeping, Verdict, WriteTally};
 use crate::paxos::acceptor::acceptor_positions;
 use crate::replica::is_young;
@@ -66,6 +72,17 @@ enum Strictness {
     Fixed(Fingerprint),
 }
 
+/// The kind of a write, as far as it matters for its copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    /// A blind write of a value, which replaces all that its coordinator has.
+    Overwrite,
+    /// A Paxos accept.
+    Accept,
+    /// A delete, or a write with a context.
+    Other,
+}
+
 /// The copies of a write.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
@@ -77,8 +94,11 @@ pub(crate) struct Copies {
     deadline_us: u64,
     started_us: u64,
     owners: SmallVec<[NodeId; 5]>,
+    /// While this is set, the tally has only the quorum, and there are no due times.
+    fast_path: Option<Acks>,
     tally: WriteTally,
     strictness: Strictness,
+    is_overwrite: bool,
     /// The write is a Paxos accept: only acceptors count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
     /// One of them has.
@@ -136,8 +156,10 @@ impl Copies {
         id: Handle,
         key: &Key<'_>,
         (quorum, deadline_us): (Quorum, u64),
-        is_claimed: bool,
+        kind: WriteKind,
     ) {
+        let is_claimed = kind == WriteKind::Accept;
+        self.is_overwrite = kind == WriteKind::Overwrite;
         let list = context.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
         self.started_us = context.now.steady_us;
@@ -156,13 +178,26 @@ impl Copies {
             self.count_strictly(context, quorum.pw);
         }
         self.admitted_fullness = context.admitted_fullness(key.partition, quorum);
+        assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
+        (self.own_hints, self.open_hints, self.is_own_open) = (0, 0, true);
+        if self.may_take_fast_path(context) {
+            self.start_fast_path(context, id);
+            self.tell_successors(context, key);
+        } else {
+            self.start_general_path(context, id, key);
+        }
+    }
+
+    #[inline(never)]
+    fn start_general_path(&mut self, context: &mut EventContext<'_>, id: Handle, key: &Key<'_>) {
+        self.fast_path = None;
         self.due_us.clear();
         let due_us = context.now.steady_us + context.common.limits.reroute_after_us + carrying_us(self.object.len());
         self.due_us.resize(self.owners.len(), due_us);
-        assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
-        (self.own_hints, self.open_hints, self.is_own_open) = (0, 0, true);
         let message = self.write_message(context, id, None);
-        for (slot, &owner) in list.owners.iter().enumerate() {
+        let mut batched_slots = 0_u32;
+        for slot in 0..self.owners.len() {
+            let owner = self.owners[slot];
             if owner == context.common.node {
                 self.tally.ask(owner, slot, true);
                 let home = Home::Owned(self.partition);
@@ -171,6 +206,10 @@ impl Copies {
                 if mutated(Mutation::AckBeforeStored) {
                     self.tally.answer(owner, Keeping::Durable);
                 }
+            } else if self.may_batch(context, owner) {
+                self.tally.ask(owner, slot, true);
+                context.batch_copy(owner, &self.batched_copy(context, id));
+                batched_slots |= 1 << slot;
             } else if context.routes.is_up(owner) {
                 self.tally.ask(owner, slot, true);
                 self.send_to_replica(context, id, owner, &message);
@@ -183,6 +222,10 @@ impl Copies {
         assert!(self.tally.was_asked(context.common.node), "the coordinator stores its write (rule S4)");
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
+            if batched_slots >> slot & 1 == 1 {
+                self.set_timeout(context, owner, slot);
+                continue;
+            }
             let is_missing = !self.tally.was_asked(owner)
                 || context.is_avoided(owner)
                     && self.grace_until_us(context, slot, Urgency::ClientWaits) <= context.now.steady_us;
@@ -197,6 +240,25 @@ impl Copies {
         }
     }
 
+    #[inline]
+    fn may_batch(&self, context: &EventContext<'_>, replica: NodeId) -> bool {
+        self.key.len() + self.object.len() <= COPY_BYTES_MAX
+            && context.takes_batches(replica)
+            && self.is_admitted_at(context, replica)
+    }
+
+    #[inline]
+    fn batched_copy(&self, context: &EventContext<'_>, put: Handle) -> BatchedCopy<'_> {
+        let entry = BatchEntry {
+            key: Key { bytes: &self.key, partition: self.partition, hash: self.hash },
+            mark: context.routes.standing(self.partition).mark,
+            is_accept: self.is_claimed,
+            object: &self.object,
+        };
+        BatchedCopy { put, entry, is_early: self.is_early, is_overwrite: self.is_overwrite }
+    }
+
+    #[inline]
     fn is_admitted_at(&self, context: &EventContext<'_>, replica: NodeId) -> bool {
         context.fullness_of(replica, self.partition) <= self.admitted_fullness || mutated(Mutation::FullMinorityGrows)
     }
@@ -379,7 +441,22 @@ impl Copies {
     }
 
     /// Handles a node's acknowledgement or refusal of its copy.
+    #[inline]
     pub(crate) fn on_outcome(
+        &mut self,
+        context: &mut EventContext<'_>,
+        id: Handle,
+        (node, mark): (NodeId, Fingerprint),
+        is_stored: bool,
+        is_durable: bool,
+    ) {
+        if !is_stored || !self.count_on_fast_path(node, mark, is_durable) {
+            self.leave_fast_path(context);
+            self.tally_outcome(context, id, (node, mark), is_stored, is_durable);
+        }
+    }
+
+    fn tally_outcome(
         &mut self,
         context: &mut EventContext<'_>,
         id: Handle,
@@ -464,7 +541,10 @@ impl Copies {
 
     /// A message to `node` may be lost; the caller fires the request's timer, which asks other nodes. `is_up`: the node
     /// is still up. Returns true if the tally changed.
-    pub(crate) fn on_unreachable(&mut self, node: NodeId, is_up: bool) -> bool {
+    pub(crate) fn on_unreachable(&mut self, context: &EventContext<'_>, node: NodeId, is_up: bool) -> bool {
+        if self.awaited_on_fast_path().any(|awaited| awaited == node) {
+            self.leave_fast_path(context);
+        }
         let news = if is_up { self.tally.lose(node) } else { self.tally.answer(node, Keeping::Failed) };
         news.is_some()
     }
@@ -490,10 +570,14 @@ impl Copies {
 
     /// Notes that a node was asked for a slot, and when that times out.
     fn wait_for(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId, slot: usize) {
-        let carrying_us = carrying_us(self.object.len());
-        self.due_us[slot] = context.now.steady_us + context.timeout_us(node, Timing::Write) + carrying_us;
+        self.set_timeout(context, node, slot);
         // A large write takes long on a healthy node too.
-        context.wait_for(node, id.request(), (carrying_us <= TIMED_CARRYING_US_MAX).then_some(Timing::Write));
+        context.wait_for(node, id.request(), (!self.is_large()).then_some(Timing::Write));
+    }
+
+    fn set_timeout(&mut self, context: &EventContext<'_>, node: NodeId, slot: usize) {
+        let timeout_us = context.timeout_us(node, Timing::Write) + carrying_us(self.object.len());
+        self.due_us[slot] = context.now.steady_us + timeout_us;
     }
 
     /// The only zone that has stored the write so far, if there are several zones and W asks for several copies.

@@ -23,7 +23,7 @@ use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::{Composed, Gathered, Obstacle, SavedWrite, WriteRef, compose, shrink};
-use crate::coordinator::copies::{Copies, OWN_COPY, Urgency};
+use crate::coordinator::copies::{Copies, OWN_COPY, Progress, Urgency, WriteKind};
 use crate::coordinator::written_objects::return_object;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
@@ -185,6 +185,22 @@ impl Put {
         matches!(self.phase, Phase::Queued | Phase::Gathering | Phase::Loading | Phase::Waiting)
     }
 
+    /// Whether the write has been sent, and nothing unusual has happened to it. It needs no timer before `wake_us` is near.
+    #[inline]
+    pub(crate) fn is_on_fast_path(&self) -> bool {
+        self.phase == Phase::Copying && self.copies.is_on_fast_path()
+    }
+
+    fn kind(&self) -> WriteKind {
+        if self.grant.is_some() {
+            WriteKind::Accept
+        } else if self.is_blind && self.has_value {
+            WriteKind::Overwrite
+        } else {
+            WriteKind::Other
+        }
+    }
+
     /// Whether this is an undecided accept of a draining partition.
     pub(crate) fn delays(&self, drain: &Drain) -> bool {
         self.grant.is_some() && !self.is_answered && drain.includes(self.partition)
@@ -316,7 +332,8 @@ impl Put {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
-                self.copies.start(context, id, &write.key, (self.quorum, self.deadline_us), grant.is_some());
+                self.copies.start(context, id, &write.key, (self.quorum, self.deadline_us), self.kind());
+                self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
                 if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
                     grant.tell_queue(
                         context,
@@ -422,6 +439,9 @@ impl Put {
             return;
         }
         assert!(self.stamped.is_some(), "a replicated write has a dot");
+        if matches!(outcome, WriteOutcome::Refused(_)) {
+            self.copies.leave_fast_path(context);
+        }
         let (is_stored, is_durable) = match outcome {
             WriteOutcome::Stored { is_durable } => (true, is_durable),
             WriteOutcome::StoredBeside { is_durable, newest } => {
@@ -431,7 +451,7 @@ impl Put {
             }
             WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(context, from.0) => {
                 // It has not heard of the ring yet, so it gets the copy again, like a lost one.
-                self.copies.on_unreachable(from.0, true);
+                self.copies.on_unreachable(context, from.0, true);
                 self.copies.reroute(context, id, self.urgency(false));
                 return self.settle(context, id);
             }
@@ -450,10 +470,10 @@ impl Put {
     }
 
     /// A node will not reply; with `is_up` it is still up. Returns true if the write's timer should fire now.
-    pub(crate) fn on_unreachable(&mut self, node: NodeId, is_up: bool) -> bool {
+    pub(crate) fn on_unreachable(&mut self, context: &EventContext<'_>, node: NodeId, is_up: bool) -> bool {
         match self.phase {
             Phase::Gathering => self.gathered.answer(node, Knowing::Failed, true),
-            Phase::Copying => self.copies.on_unreachable(node, is_up),
+            Phase::Copying => self.copies.on_unreachable(context, node, is_up),
             _ => false,
         }
     }
@@ -497,6 +517,7 @@ impl Put {
             Phase::Waiting => self.start(context, id, None),
             Phase::Queued | Phase::Loading => {}
             Phase::Copying => {
+                self.copies.leave_fast_path(context);
                 if !is_over {
                     self.copies.reroute(context, id, self.urgency(is_crowded));
                     // Once the client has its reply, hints are enough.
@@ -518,8 +539,23 @@ impl Put {
     }
 
     /// Replies once the outcome is decided, and ends the write when nothing is left to do.
+    #[inline]
     fn settle(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let is_over = context.now.steady_us >= self.deadline_us;
+        let progress = if is_over { None } else { self.copies.progress(context, self.is_answered) };
+        let Some(progress) = progress else {
+            self.copies.leave_fast_path(context);
+            return self.settle_general_path(context, id, is_over);
+        };
+        if progress != Progress::Pending && !self.is_answered {
+            self.answer_written(context);
+        }
+        if progress == Progress::Complete && !self.copies.is_storing() {
+            self.phase = Phase::Done;
+        }
+    }
+
+    fn settle_general_path(&mut self, context: &mut EventContext<'_>, id: Handle, is_over: bool) {
         if is_over {
             // At the deadline either a last reply or the timer may come first. Neither may leave a replica without a
             // hint.

@@ -19,6 +19,7 @@ use crate::coordinator::forward::{Forward, Next};
 use crate::coordinator::get::{Get, GetCommand, Phase as GetPhase};
 use crate::coordinator::key_queue::KeyQueue;
 use crate::coordinator::put::{Phase as PutPhase, Put, PutCommand};
+use crate::coordinator::write_batches::BatchedWrite;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Now, StoreFailure};
 use crate::data_plane::event_context::EventContext;
@@ -26,6 +27,7 @@ use crate::data_plane::message::{ForwardOutcome, NotCarriedOut, WriteOutcome};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::proposer::Proposer;
 
+mod batched_writes;
 mod digest_reads;
 mod paxos_rounds;
 mod suspects;
@@ -36,6 +38,8 @@ use digest_reads::{DigestReads, SlowPath};
 pub(crate) struct Requests {
     puts: Slab<Put>,
     put_timers: Timers,
+    /// Scratch.
+    batched_writes: Vec<BatchedWrite>,
     gets: Slab<Get>,
     get_timers: Timers,
     digest_reads: DigestReads,
@@ -60,6 +64,7 @@ impl Requests {
         Self {
             puts: Slab::new(Kind::Put, max),
             put_timers: Timers::new(),
+            batched_writes: Vec::new(),
             gets: Slab::new(Kind::Get, max),
             get_timers: Timers::new(),
             digest_reads: DigestReads::new(limits),
@@ -272,6 +277,8 @@ impl Requests {
             put.shrink(context.common.limits.buffer_keep_bytes);
             self.put_timers.clear(id.slot());
             self.puts.release(id);
+        } else if put.is_on_fast_path() {
+            self.put_timers.clear(id.slot());
         } else if put.wake_us == u64::MAX {
             // The deadline has passed, and only the local store is still awaited.
             assert!(!put.is_unstamped(), "a write without a dot has a deadline");
@@ -308,7 +315,9 @@ impl Requests {
     ) {
         if let Some(put) = self.puts.get(id) {
             put.on_stored(context, id, part, result);
-            self.after_put(context, id);
+            if !put.is_on_fast_path() {
+                self.after_put(context, id);
+            }
         }
     }
 
@@ -341,7 +350,9 @@ impl Requests {
         match self.puts.get(id) {
             Some(put) => {
                 put.on_outcome(context, id, from, outcome);
-                self.after_put(context, id);
+                if !put.is_on_fast_path() {
+                    self.after_put(context, id);
+                }
             }
             None => context.common.counters.late_replies += 1,
         }
@@ -398,7 +409,8 @@ impl Requests {
         let is_up = context.routes.is_up(node);
         self.lose_digest_batches_of(context, node);
         for slot in 0..self.puts.slots() {
-            if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(|put| put.on_unreachable(node, is_up)) {
+            let put = self.puts.at(slot).and_then(|id| self.puts.get(id));
+            if put.is_some_and(|put| put.on_unreachable(context, node, is_up)) {
                 self.put_timers.set(slot, 0);
             }
         }
@@ -438,7 +450,7 @@ impl Requests {
     pub(crate) fn on_unsent(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId) {
         match id.kind {
             Kind::Put => {
-                let is_due = |put: &mut Put| put.on_unreachable(node, true) && put.phase != PutPhase::Copying;
+                let is_due = |put: &mut Put| put.on_unreachable(context, node, true) && put.phase != PutPhase::Copying;
                 if self.puts.get(id).is_some_and(is_due) {
                     self.put_timers.set(id.slot(), 0);
                 }
@@ -448,6 +460,7 @@ impl Requests {
                     self.get_timers.set(id.slot(), 0);
                 }
             }
+            Kind::WriteBatch => self.on_batch_unsent(context, id, node),
             Kind::DigestBatch => self.lose_digest_batch(context, id),
             Kind::Claim => {
                 if self.proposers.get(id).is_some_and(|proposer| proposer.on_unsent(context, id, node)) {

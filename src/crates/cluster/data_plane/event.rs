@@ -184,7 +184,7 @@ pub enum Event<'a> {
     },
     /// The store has persisted a newer clock since [`crate::data_plane::store::Store::keep_clock`] returned false.
     ClockKept,
-    /// The event-loop iteration ends: the batched digest reads are sent. Needed only while
+    /// The event-loop iteration ends: the batched writes and digest reads are sent. Needed only while
     /// [`crate::shard::Shard::gathers_questions`] returns true.
     TurnEnds,
     /// Time has passed; about every 10 ms.

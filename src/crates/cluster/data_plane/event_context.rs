@@ -18,6 +18,7 @@ use crate::base::limits::{Limits, window_at};
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::large_reads::{self, LargeReads};
 use crate::coordinator::read_resolver::Nodes;
+use crate::coordinator::write_batches::WriteBatches;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
@@ -49,6 +50,7 @@ pub(crate) struct Common {
     pub(crate) leases: Leases,
     pub(crate) drain: Drain,
     pub(crate) large_reads: LargeReads,
+    pub(crate) write_batches: WriteBatches,
     /// See [`crate::shard::Shard::next_contention`].
     pub(crate) contentions: VecDeque<(u128, Contention)>,
     /// The core has just started, or its wall clock has stepped, and it waits for the members' clocks (rule K2).
@@ -326,18 +328,27 @@ impl<'a> EventContext<'a> {
     }
 
     fn encode(&mut self, partition: PartitionId, session: Session, request: RequestId, message: &Message<'_>) -> Span {
+        let header = self.header(partition, session, request);
+        self.encode_with(&header, message)
+    }
+
+    /// The header of a message that is sent now.
+    pub(crate) fn header(&mut self, partition: PartitionId, session: Session, request: RequestId) -> Header {
         let sent_ms = self.common.clock.read(self.now);
-        let fingerprint = self.routes.standing(partition).mark;
-        let header = Header { partition, session, request, fingerprint, sent_ms };
+        Header { partition, session, request, fingerprint: self.routes.standing(partition).mark, sent_ms }
+    }
+
+    /// Encodes a message with its partition's eviction horizon.
+    pub(crate) fn encode_with(&mut self, header: &Header, message: &Message<'_>) -> Span {
         let span = self.effects.write(|out| match self.routes.supports(Feature::PurgeTimes) {
-            true => message.encode(&header, out),
-            false => message.without_ends(&mut Vec::new()).encode(&header, out),
+            true => message.encode(header, out),
+            false => message.without_ends(&mut Vec::new()).encode(header, out),
         });
         debug_assert!(
             Unverified::new(self.effects.bytes(&span)).check(usize::MAX).is_ok(),
             "the other side would drop what it cannot read: {message:?}"
         );
-        self.append_horizons(span, [partition])
+        self.append_horizons(span, [header.partition])
     }
 
     /// Appends the eviction horizons of some partitions to the message that was encoded last (asserted).
@@ -364,6 +375,9 @@ impl<'a> EventContext<'a> {
         if message.len() > self.common.limits.message_bytes_max {
             self.common.counters.oversized += 1;
             return;
+        }
+        if self.common.write_batches.has_open() {
+            self.seal_batch_before(to, partition);
         }
         self.effects.push(Effect::Send { to, partition, message: message.clone() });
     }

@@ -14,7 +14,7 @@
 //! 44  body │ key │ rest
 //! ```
 //!
-//! In a cache, eviction horizons follow: see `horizons`.
+//! In a cache, eviction horizons follow: see `horizons`. Several writes may share a message: see `batches`.
 //!
 //! Bytes from a peer are [`Unverified`] until [`Unverified::check`] has looked at all of them.
 //!
@@ -29,6 +29,7 @@ use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::Quorum;
 use crate::paxos::Contention;
 
+mod batches;
 mod decode;
 mod digests;
 mod encode;
@@ -37,6 +38,7 @@ mod horizons;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use batches::{BATCH_ENTRIES_MAX, BatchAck, BatchEntry, BatchMessage, Exception, WriteBatch};
 pub use decode::Unverified;
 pub use digests::{DigestReplies, DigestReply, DigestRequest, DigestRequests, QUESTIONS_MAX};
 pub(crate) use encode::WRITE_KEY_AT;
@@ -505,6 +507,8 @@ mod kind {
     pub(super) const LOCK: u8 = 39;
     pub(super) const READ_ENDED: u8 = 40;
     pub(super) const COMMITTED: u8 = 41;
+    pub(super) const WRITE_BATCH: u8 = 42;
+    pub(super) const BATCH_ACK: u8 = 43;
 }
 
 /// Bits of the flags; each kind uses some.

@@ -135,6 +135,30 @@ impl WriteTally {
         self.counted = counted;
     }
 
+    /// Whether the replicas of all slots count for PW.
+    #[inline]
+    pub(crate) fn counts_all_owners(&self) -> bool {
+        self.all() & !self.counted == 0
+    }
+
+    /// Whether the replicas of these slots, which all count for PW, would be a quorum. Some of them have the write durably.
+    #[inline]
+    pub(crate) fn is_met_by_owners(&self, stored: u32, durable: u32) -> bool {
+        self.is_enough(stored, stored, durable)
+    }
+
+    #[inline]
+    fn is_enough(&self, kept: u32, owned: u32, durable: u32) -> bool {
+        let (mut w, pw, mut dw) = self.need;
+        if mutated(Mutation::AckBeforeW) {
+            w = w.saturating_sub(1);
+            dw = dw.saturating_sub(1);
+        }
+        kept.count_ones() >= u32::from(w)
+            && owned.count_ones() >= u32::from(pw)
+            && durable.count_ones() >= u32::from(dw)
+    }
+
     /// Excludes a node from PW, whatever it replies.
     pub fn discount(&mut self, node: NodeId) {
         self.counted &= !self.owned_by(node);
@@ -289,26 +313,19 @@ impl WriteTally {
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let slots = self.look();
-        let (mut w, pw, mut dw) = self.need;
-        if mutated(Mutation::AckBeforeW) {
-            (w, dw) = (w.saturating_sub(1), dw.saturating_sub(1));
-        }
         let is_kept = |keeper: &&Keeper| matches!(keeper.keeping, Keeping::Stored | Keeping::Durable);
-        if mutated(Mutation::OwnerAndFallbackCount) && self.keepers.iter().filter(is_kept).count() >= usize::from(w) {
+        if mutated(Mutation::OwnerAndFallbackCount)
+            && self.keepers.iter().filter(is_kept).count() >= usize::from(self.need.0)
+        {
             return Verdict::Met;
         }
-        let is_enough = |kept: u32, owned: u32, durable: u32| {
-            kept.count_ones() >= u32::from(w)
-                && owned.count_ones() >= u32::from(pw)
-                && durable.count_ones() >= u32::from(dw)
-        };
         // Only a slot that is neither stored nor closed may still go to another node.
         let open = self.all() & !self.closed & !slots.kept;
         let hope = slots.waiting | slots.lost | open;
         let owners_hope = slots.owner_waiting | slots.lost | slots.unconfirmed;
-        if is_enough(slots.kept, slots.owned, slots.durable) {
+        if self.is_enough(slots.kept, slots.owned, slots.durable) {
             Verdict::Met
-        } else if is_enough(slots.kept | hope, slots.owned | owners_hope, slots.durable | hope) {
+        } else if self.is_enough(slots.kept | hope, slots.owned | owners_hope, slots.durable | hope) {
             Verdict::Pending
         } else {
             Verdict::Impossible

@@ -127,6 +127,8 @@ pub trait Routes {
         match feature {
             Feature::PurgeTimes => self.knows_ends(),
             Feature::Paxos => self.knows_claims(),
+            // A driver that was written against a release may take a batch for a bad message.
+            Feature::WriteBatches => false,
             _ => self.knows_conflicts(),
         }
     }

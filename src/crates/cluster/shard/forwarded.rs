@@ -2,7 +2,7 @@
 //!
 //! Invariant: a forwarded write is executed at most once, and no command after its deadline (rule S8).
 
-use annulus_object::{Clock, ContextView, ObjectView};
+use annulus_object::{Clock, ContextView};
 
 use super::{Parts, Shard};
 use crate::base::ids::NodeId;
@@ -18,7 +18,7 @@ use crate::data_plane::effect::Failure;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, WriteOutcome};
-use crate::replica::{WriteMode, is_owner};
+use crate::replica::is_owner;
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
@@ -81,24 +81,6 @@ impl Parts {
             self.requests.coordinate_put(context, &command);
         }
         self.context = seen;
-    }
-
-    /// Stores another coordinator's write. An accept may end a round that its sender has forwarded here.
-    #[inline]
-    pub(super) fn on_write(
-        &mut self,
-        context: &mut EventContext<'_>,
-        (from, header): (NodeId, &Header),
-        mode: WriteMode,
-        key: &Key<'_>,
-        object: &[u8],
-    ) {
-        self.replica.on_write(context, (from, header), mode, key, object);
-        if mode.is_claimed
-            && let Some(accept) = ObjectView::checked_before(object).latest()
-        {
-            self.requests.on_remote_accept(context, origin(from, header), key.hash, accept.dot.clock);
-        }
     }
 
     /// Notes that another node's accept is committed. It may not have arrived here.

@@ -1,9 +1,11 @@
 //! Dispatches the messages of peers: their requests, and their replies to this core's requests.
 
+use annulus_object::Clock;
+
 use super::Parts;
 use super::forwarded::{self, origin};
 use crate::base::feature::Feature;
-use crate::base::ids::{NodeId, RequestId};
+use crate::base::ids::{NodeId, PartitionId, RequestId};
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind};
@@ -12,7 +14,7 @@ use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{ForwardOutcome, Header, Message, Unverified, WriteOutcome};
+use crate::data_plane::message::{ForwardOutcome, Header, Message, MessageError, Unverified, WriteOutcome};
 use crate::data_plane::versions::VersionsView;
 use crate::gc::horizon::mark_of;
 use crate::replica::WriteMode;
@@ -21,20 +23,18 @@ impl Parts {
     /// Dispatches a peer's message. Returns true if it releases a Paxos round.
     pub(super) fn on_message(&mut self, context: &mut EventContext<'_>, from: NodeId, bytes: &[u8]) -> bool {
         let (unverified, horizons) = Unverified::with_horizons(bytes);
-        let checked = unverified.check(context.common.limits.message_bytes_max);
-        let Some((header, message)) = checked.ok().filter(|(header, _)| context.routes.has(header.partition)) else {
-            context.common.counters.bad_messages += 1;
+        let bytes_max = context.common.limits.message_bytes_max;
+        if unverified.is_batch() {
+            if let Some((header, batch)) = self.receive(context, from, unverified.check_batch(bytes_max), horizons) {
+                self.on_batch_message(context, from, &header, batch);
+            }
+            return false;
+        }
+        let Some((header, message)) = self.receive(context, from, unverified.check(bytes_max), horizons) else {
             return false;
         };
-        horizons.for_each(|(partition, horizon)| context.store.raise_eviction_horizon(partition, horizon));
         let is_release = matches!(message, Message::Release { .. } | Message::Committed { .. } | Message::Lock { .. });
-        context.common.silent_acceptors.retain(|silent| *silent != from);
-        if mutated(Mutation::RequestEndsSilence) {
-            self.end_silence(context, from);
-        }
-        context.common.clock.observe(header.sent_ms, context.now);
-        let is_same = header.fingerprint == context.routes.standing(header.partition).mark;
-        context.common.counters.ring_differs += u64::from(!is_same);
+        let mark = header.fingerprint;
         let partition = header.partition;
         context.common.peer_requests += u64::from(message.is_read_or_write());
         let is_foreign = context.store.partition_from(partition) != Some(partition);
@@ -49,11 +49,11 @@ impl Parts {
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 let is_admitted = target.is_none() && context.routes.supports_with(from, Feature::FullnessReports);
-                let mode = WriteMode { target, is_claimed, is_early, is_admitted };
+                let mode = WriteMode { target, mark, is_claimed, is_early, is_admitted };
                 self.on_write(context, (from, &header), mode, &key, object);
             }
             Message::WriteIfRoom { hash, key, object, is_accept, is_early } => {
-                let mode = WriteMode { target: None, is_claimed: is_accept, is_early, is_admitted: false };
+                let mode = WriteMode { target: None, mark, is_claimed: is_accept, is_early, is_admitted: false };
                 self.on_write(context, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
             }
             Message::Claim { ballot, hash, key } => {
@@ -109,20 +109,57 @@ impl Parts {
         is_release
     }
 
-    /// Dispatches a reply to one of this core's requests. Returns true if it may release a Paxos round.
-    fn on_reply(&mut self, context: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) -> bool {
+    /// Drops a bad message. Of any other, notes what its header and its eviction horizons say about the sender.
+    #[inline]
+    fn receive<T>(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        checked: Result<(Header, T), MessageError>,
+        horizons: impl Iterator<Item = (PartitionId, Clock)>,
+    ) -> Option<(Header, T)> {
+        let Some((header, message)) = checked.ok().filter(|(header, _)| context.routes.has(header.partition)) else {
+            context.common.counters.bad_messages += 1;
+            return None;
+        };
+        horizons.for_each(|(partition, horizon)| context.store.raise_eviction_horizon(partition, horizon));
+        context.common.silent_acceptors.retain(|silent| *silent != from);
+        if mutated(Mutation::RequestEndsSilence) {
+            self.end_silence(context, from);
+        }
+        context.common.clock.observe(header.sent_ms, context.now);
+        let is_same = header.fingerprint == context.routes.standing(header.partition).mark;
+        context.common.counters.ring_differs += u64::from(!is_same);
+        Some((header, message))
+    }
+
+    /// Notes that a peer has replied, and returns the request unless that was one of an earlier run.
+    pub(super) fn note_reply(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        header: &Header,
+        timing: Timing,
+        is_refusal: bool,
+    ) -> Option<Handle> {
         let id = Handle::of_request(header.request)
             .filter(|_| header.session == context.common.session || mutated(Mutation::StaleReplyAccepted));
-        let Some(id) = id else {
+        if id.is_none() {
             context.common.counters.late_replies += 1;
-            return false;
-        };
-        let is_validation = self.requests.is_validating(id);
+            return None;
+        }
         self.end_silence(context, from);
         context.common.silent.on_answer(from, header.request, context.now.steady_us);
+        context.common.latencies.on_reply(from, header.request, timing, is_refusal, context.now.steady_us);
+        id
+    }
+
+    /// Dispatches a reply to one of this core's requests. Returns true if it may release a Paxos round.
+    fn on_reply(&mut self, context: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) -> bool {
         let timing = if matches!(reply, Message::WriteReply(_)) { Timing::Write } else { Timing::Read };
         let is_refusal = matches!(reply, Message::WriteReply(WriteOutcome::Refused(_)));
-        context.common.latencies.on_reply(from, header.request, timing, is_refusal, context.now.steady_us);
+        let Some(id) = self.note_reply(context, from, header, timing, is_refusal) else { return false };
+        let is_validation = self.requests.is_validating(id);
         match (id.kind, *reply) {
             (Kind::Put, Message::WriteReply(outcome)) => {
                 self.requests.on_outcome(context, id, (from, header.fingerprint), outcome);

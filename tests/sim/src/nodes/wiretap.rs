@@ -90,13 +90,15 @@ impl Wiretap {
     }
 }
 
-/// Calls `visit` with each data-plane message in a stream's next bytes.
+/// Calls `visit` with each data-plane message in a stream's next bytes, and with each entry of a batch.
 fn visit_messages(decoder: &mut FrameDecoder, mut bytes: &[u8], mut visit: impl FnMut(&Header, &Message<'_>, &[u8])) {
     while let Some(frame) = decoder.next(&mut bytes).expect("a link sends valid frames") {
         if frame.label.channel == Channel::Data.number() {
-            let (header, message) =
-                Unverified::with_horizons(frame.payload).0.check(usize::MAX).expect("a node sends valid messages");
-            visit(&header, &message, frame.payload);
+            let visit = |header, message| visit(&header, &message, frame.payload);
+            Unverified::with_horizons(frame.payload)
+                .0
+                .check_each(usize::MAX, visit)
+                .expect("a node sends valid messages");
         }
     }
 }

@@ -45,6 +45,7 @@ const FULLNESS: u32 = 10;
 const ANCHOR_LISTS: u32 = 10;
 const TRANSACTIONS: u32 = 10;
 const NUMBERED_SETTINGS: u32 = 11;
+const WRITE_BATCHES: u32 = 11;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -74,8 +75,10 @@ fn since(version: u32, is_used: bool) -> u32 {
 
 fn of_data(bytes: &[u8]) -> u32 {
     let (message, mut horizons) = Unverified::with_horizons(bytes);
-    let (_, message) = message.check(usize::MAX).expect("a node sends valid messages");
-    of_message(&message).max(since(EVICTION, horizons.next().is_some()))
+    let mut version = since(WRITE_BATCHES, message.is_batch()).max(since(EVICTION, horizons.next().is_some()));
+    let visit = |_, message| version = version.max(of_message(&message));
+    message.check_each(usize::MAX, visit).expect("a node sends valid messages");
+    version
 }
 
 fn of_message(message: &Message<'_>) -> u32 {

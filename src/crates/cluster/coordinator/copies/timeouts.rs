@@ -111,7 +111,7 @@ impl Copies {
 
     /// The nodes that have not replied.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        self.tally.waiting().map(|(node, _)| node)
+        self.tally.waiting().map(|(node, _)| node).chain(self.awaited_on_fast_path())
     }
 
     /// Whether a preempted accept waits only for suspects, while a new round has a quorum without them.
@@ -127,7 +127,7 @@ impl Copies {
     }
 
     /// Whether a node may be silent because it is busy with this very write.
-    fn is_large(&self) -> bool {
+    pub(super) fn is_large(&self) -> bool {
         carrying_us(self.object.len()) > TIMED_CARRYING_US_MAX
     }
 
@@ -136,6 +136,7 @@ impl Copies {
         if self.is_large() {
             return false;
         }
+        self.leave_fast_path(context);
         let mut has_expired = false;
         for slot in 0..self.owners.len() {
             let is_open = self.tally.is_waiting(slot) && !self.tally.is_kept(slot);

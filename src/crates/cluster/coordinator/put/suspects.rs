@@ -33,7 +33,7 @@ impl Put {
         let cut_off: Nodes =
             self.awaited().map(|(node, _)| node).filter(|node| context.is_cut_off(*node, key.bytes)).collect();
         for &node in &cut_off {
-            self.on_unreachable(node, false);
+            self.on_unreachable(context, node, false);
         }
         !cut_off.is_empty()
     }

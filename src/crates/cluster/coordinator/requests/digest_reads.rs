@@ -216,6 +216,8 @@ impl DigestReads {
         let (peer, _, id) = self.open.remove(at);
         let batch = self.all.get(id).expect("it is open");
         let Some(first) = batch.reads.first() else { return self.release(id) };
+        // The replica would report other versions for a key whose write it has yet to get.
+        context.seal_batches_to(peer);
         let digest_requests = Message::BundleRead(DigestRequests::written(&batch.digest_requests));
         let message = context.write_message(first.partition, id.request(), &digest_requests);
         context.wait_for(peer, id.request(), Some(Timing::Read));

@@ -17,16 +17,16 @@ use crate::data_plane::versions::VersionsView;
 /// Bytes as they came from a peer.
 #[derive(Debug, Clone, Copy)]
 pub struct Unverified<'a> {
-    bytes: &'a [u8],
+    pub(super) bytes: &'a [u8],
 }
 
 /// The input from which each kind of message is decoded.
-struct Parts<'a> {
-    flags: u8,
-    detail: u8,
-    key_bytes: usize,
+pub(super) struct Parts<'a> {
+    pub(super) flags: u8,
+    pub(super) detail: u8,
+    pub(super) key_bytes: usize,
     /// Reads the body, then the key, then the rest.
-    reader: Reader<'a>,
+    pub(super) reader: Reader<'a>,
 }
 
 impl<'a> Unverified<'a> {
@@ -80,6 +80,15 @@ impl<'a> Unverified<'a> {
     /// Decodes the bytes as exactly one valid message of at most `bytes_max` bytes. Does not allocate.
     #[inline]
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
+        let (header, kind, mut parts) = self.check_header(bytes_max)?;
+        let message = parts.message(kind)?;
+        parts.finish()?;
+        Ok((header, message))
+    }
+
+    /// The header and the kind of a message, and the input for the rest.
+    #[inline]
+    pub(super) fn check_header(self, bytes_max: usize) -> Result<(Header, u8, Parts<'a>), MessageError> {
         let mut reader = Reader::new(self.bytes);
         let version = reader.u8()?;
         if version != VERSION {
@@ -102,17 +111,20 @@ impl<'a> Unverified<'a> {
         }
         let (key_bytes, flags, detail) = (usize::from(reader.u16()?), reader.u8()?, reader.u8()?);
         assert!(reader.rest().len() + HEADER_BYTES == self.bytes.len(), "the header is as long as it is drawn");
-        let mut parts = Parts { flags, detail, key_bytes, reader };
-        let message = parts.message(kind)?;
-        // Unused fields must be zero or empty, so that equal messages have equal bytes.
-        if parts.flags != 0 || parts.detail != 0 || parts.key_bytes != 0 {
-            return Err(MessageError::Field);
-        }
-        if parts.reader.rest().is_empty() { Ok((header, message)) } else { Err(MessageError::Length) }
+        Ok((header, kind, Parts { flags, detail, key_bytes, reader }))
     }
 }
 
 impl<'a> Parts<'a> {
+    /// Unused fields must be zero or empty, so that equal messages have equal bytes.
+    #[inline]
+    pub(super) fn finish(self) -> Result<(), MessageError> {
+        if self.flags != 0 || self.detail != 0 || self.key_bytes != 0 {
+            return Err(MessageError::Field);
+        }
+        if self.reader.rest().is_empty() { Ok(()) } else { Err(MessageError::Length) }
+    }
+
     #[inline]
     fn message(&mut self, kind: u8) -> Result<Message<'a>, MessageError> {
         match kind {
@@ -123,7 +135,7 @@ impl<'a> Parts<'a> {
             }
             kind::WRITE_IF_ROOM => self.write_if_room(),
             kind::FULLNESS => numbered(&FULLNESSES, std::mem::take(&mut self.detail)).map(Message::Fullness),
-            kind::WRITE_REPLY => self.write_reply(),
+            kind::WRITE_REPLY => self.write_outcome().map(Message::WriteReply),
             kind::VERSION_READ => Ok(Message::VersionRead { hash: self.reader.u128()?, key: self.key()? }),
             kind::OBJECT_READ => Ok(Message::ObjectRead { hash: self.reader.u128()?, key: self.key()? }),
             kind::VERSION_REPLY => {
@@ -197,7 +209,7 @@ impl<'a> Parts<'a> {
         Ok(Message::WriteIfRoom { hash, key: self.key()?, object: self.object()?, is_accept, is_early })
     }
 
-    fn write_reply(&mut self) -> Result<Message<'a>, MessageError> {
+    pub(super) fn write_outcome(&mut self) -> Result<WriteOutcome, MessageError> {
         let is_durable = self.flag(flag::IS_DURABLE);
         let outcome = match std::mem::take(&mut self.detail) {
             0 if self.flag(flag::HAS_CONFLICT) => WriteOutcome::StoredBeside {
@@ -208,7 +220,7 @@ impl<'a> Parts<'a> {
             _ if is_durable => return Err(MessageError::Field),
             detail => WriteOutcome::Refused(numbered(&REFUSALS, detail - 1)?),
         };
-        Ok(Message::WriteReply(outcome))
+        Ok(outcome)
     }
 
     fn forward_put(&mut self) -> Result<Message<'a>, MessageError> {
@@ -295,7 +307,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Returns whether a flag is set, and clears it.
-    fn flag(&mut self, flag: u8) -> bool {
+    pub(super) fn flag(&mut self, flag: u8) -> bool {
         let is_set = self.flags & flag != 0;
         self.flags &= !flag;
         is_set

@@ -30,7 +30,7 @@
 //! digest read, digest reply   nothing                                           rest: see `digests.rs`
 //! ```
 //!
-//! The bodies of anti-entropy messages are in `exchange.rs`.
+//! The bodies of anti-entropy messages are in `exchange.rs`, and those of batched writes in `batches.rs`.
 
 use annulus_object::Dot;
 
@@ -47,27 +47,16 @@ pub(crate) const WRITE_KEY_AT: usize = HEADER_BYTES + 16 + 8 + 8;
 impl Message<'_> {
     /// Appends the message.
     pub fn encode(&self, header: &Header, out: &mut Vec<u8>) {
-        let start = out.len();
-        let (kind, flags, detail) = self.head();
         let (key, rest) = self.tail();
         out.reserve(HEADER_BYTES + 128 + key.len() + rest.len());
-        let key_bytes = u16::try_from(key.len()).expect("a key has at most 65535 bytes");
-        let mut head = [0; HEADER_BYTES];
-        head[..2].copy_from_slice(&[VERSION, kind]);
-        head[2..4].copy_from_slice(&header.partition.to_le_bytes());
-        let words = [header.session.0, header.request.0, header.fingerprint.0, header.sent_ms];
-        head[8..40].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
-        head[40..42].copy_from_slice(&key_bytes.to_le_bytes());
-        head[42..].copy_from_slice(&[flags, detail]);
-        out.extend_from_slice(&head);
+        let start = begin_message(header, self.head(), key.len(), out);
         self.body(out);
         out.extend_from_slice(key);
         if let Message::ForwardPut(put) = self {
             out.extend_from_slice(put.context.unwrap_or_default());
         }
         out.extend_from_slice(rest);
-        let bytes = u32::try_from(out.len() - start).expect("a message is below 4 GiB");
-        out[start + 4..start + 8].copy_from_slice(&bytes.to_le_bytes());
+        end_message(start, out);
     }
 
     /// Kind, flags, detail.
@@ -81,14 +70,9 @@ impl Message<'_> {
             }
             Message::Fullness(fullness) => (kind::FULLNESS, 0, number(&FULLNESSES, fullness)),
             Message::Repair { .. } => (kind::REPAIR, 0, 0),
-            Message::WriteReply(WriteOutcome::Stored { is_durable }) => {
-                (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE), 0)
-            }
-            Message::WriteReply(WriteOutcome::StoredBeside { is_durable, .. }) => {
-                (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE) | flag::HAS_CONFLICT, 0)
-            }
-            Message::WriteReply(WriteOutcome::Refused(refusal)) => {
-                (kind::WRITE_REPLY, 0, number(&REFUSALS, refusal) + 1)
+            Message::WriteReply(outcome) => {
+                let (flags, detail) = write_outcome_head(*outcome);
+                (kind::WRITE_REPLY, flags, detail)
             }
             Message::VersionRead { .. } => (kind::VERSION_READ, 0, 0),
             Message::VersionReply { is_owner, .. } => (kind::VERSION_REPLY, if_set(*is_owner, flag::IS_OWNER), 0),
@@ -256,6 +240,43 @@ impl ForwardPut<'_> {
     }
 }
 
+/// Appends a header with this kind, flags and detail. Returns its position, for [`end_message`].
+#[inline]
+pub(super) fn begin_message(
+    header: &Header,
+    (kind, flags, detail): (u8, u8, u8),
+    key_bytes: usize,
+    out: &mut Vec<u8>,
+) -> usize {
+    let start = out.len();
+    let key_bytes = u16::try_from(key_bytes).expect("a key has at most 65535 bytes");
+    let mut head = [0; HEADER_BYTES];
+    head[..2].copy_from_slice(&[VERSION, kind]);
+    head[2..4].copy_from_slice(&header.partition.to_le_bytes());
+    let words = [header.session.0, header.request.0, header.fingerprint.0, header.sent_ms];
+    head[8..40].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+    head[40..42].copy_from_slice(&key_bytes.to_le_bytes());
+    head[42..].copy_from_slice(&[flags, detail]);
+    out.extend_from_slice(&head);
+    start
+}
+
+/// Writes the length into the header of the last message.
+#[inline]
+pub(super) fn end_message(start: usize, out: &mut [u8]) {
+    let bytes = u32::try_from(out.len() - start).expect("a message is below 4 GiB");
+    out[start + 4..start + 8].copy_from_slice(&bytes.to_le_bytes());
+}
+
+/// The flags and the detail of a write's reply.
+pub(super) fn write_outcome_head(outcome: WriteOutcome) -> (u8, u8) {
+    match outcome {
+        WriteOutcome::Stored { is_durable } => (if_set(is_durable, flag::IS_DURABLE), 0),
+        WriteOutcome::StoredBeside { is_durable, .. } => (if_set(is_durable, flag::IS_DURABLE) | flag::HAS_CONFLICT, 0),
+        WriteOutcome::Refused(refusal) => (0, number(&REFUSALS, &refusal) + 1),
+    }
+}
+
 fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
     match reply {
         ForwardOutcome::Written { is_alone, .. } => (if_set(*is_alone, flag::IS_ALONE), outcome::WRITTEN),
@@ -278,7 +299,7 @@ fn reach_flag(reach: Reach) -> u8 {
     }
 }
 
-fn if_set(is_set: bool, flag: u8) -> u8 {
+pub(super) fn if_set(is_set: bool, flag: u8) -> u8 {
     if is_set { flag } else { 0 }
 }
 

@@ -1,7 +1,7 @@
 //! Holds back chosen messages between nodes, which a script then delivers or loses. Pings pass, so no node is suspected.
 
 use annulus::peers::Channel;
-use annulus_cluster::data_plane::message::{LockSignal, Message, Unverified};
+use annulus_cluster::data_plane::message::{Header, LockSignal, Message, Unverified};
 use annulus_net::peer_frame::{self, Frame, FrameDecoder};
 use annulus_object::value::is_intent;
 use annulus_object::value::transaction::Intent;
@@ -39,13 +39,23 @@ pub(in crate::nodes) struct Interceptor {
     held: Vec<(SocketId, Vec<u8>)>,
 }
 
-/// `None` for a frame that always passes.
-fn envelope(from: usize, to: usize, frame: &Frame<'_>) -> Option<Envelope> {
-    let (header, message) = match Channel::from_number(frame.label.channel)? {
-        Channel::Data => Unverified::with_horizons(frame.payload).0.check(usize::MAX).unwrap(),
-        Channel::Signal => return Some(Envelope { from, to, partition: None, kind: MessageKind::Signal }),
-        _ => return None,
-    };
+/// The messages in a frame: several for a batch, and none for a frame that always passes.
+fn envelopes(from: usize, to: usize, frame: &Frame<'_>) -> Vec<Envelope> {
+    let mut all = Vec::new();
+    match Channel::from_number(frame.label.channel) {
+        Some(Channel::Data) => {
+            let visit = |header: Header, message| {
+                all.extend(kind_of(message).map(|kind| Envelope { from, to, partition: Some(header.partition), kind }));
+            };
+            Unverified::with_horizons(frame.payload).0.check_each(usize::MAX, visit).unwrap();
+        }
+        Some(Channel::Signal) => all.push(Envelope { from, to, partition: None, kind: MessageKind::Signal }),
+        _ => {}
+    }
+    all
+}
+
+fn kind_of(message: Message<'_>) -> Option<MessageKind> {
     let accept = |has_intent| if has_intent { MessageKind::AcceptIntent } else { MessageKind::Accept };
     let kind = match message {
         Message::ClockRead | Message::ClockReply { .. } => return None,
@@ -56,7 +66,7 @@ fn envelope(from: usize, to: usize, frame: &Frame<'_>) -> Option<Envelope> {
         Message::Write { .. } | Message::Repair { .. } | Message::Exchange(_) => MessageKind::Replicate,
         _ => MessageKind::Other,
     };
-    Some(Envelope { from, to, partition: Some(header.partition), kind })
+    Some(kind)
 }
 
 impl World {
@@ -66,7 +76,7 @@ impl World {
         let (from, to) = self.network.cores_towards(socket.other_end())?;
         let (mut decoder, mut passed, mut held) = (FrameDecoder::new(), Vec::new(), Vec::new());
         while let Some(frame) = decoder.next(&mut bytes).unwrap() {
-            let is_held = envelope(from.node, to.node, &frame).is_some_and(filter);
+            let is_held = envelopes(from.node, to.node, &frame).into_iter().any(filter);
             peer_frame::write(frame.label, [frame.payload, &[]], if is_held { &mut held } else { &mut passed });
         }
         if !held.is_empty() {

@@ -1,0 +1,130 @@
+//! The fast path of a write: this node is a replica, and all other replicas are healthy and get their copies in batches.
+//!
+//! Nearly all writes qualify, and all their replicas store them in time. Such a write needs no tally, no timeouts and no
+//! fallbacks, only one bit for each replica. Anything else ends the fast path: a refusal, other routes, a late or lost copy.
+//!
+//! Invariant: leaving the fast path gives the write the state that it would have reached without it.
+
+use super::{Copies, Strictness};
+use crate::base::ids::{Fingerprint, Home, NodeId};
+use crate::base::limits::carrying_us;
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::Handle;
+use crate::bugs;
+use crate::data_plane::event_context::EventContext;
+use crate::data_plane::latency::Timing;
+use crate::data_plane::quorum::Keeping;
+
+/// The replicas that have acknowledged a write, one bit for each slot.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Acks {
+    stored: u32,
+    durable: u32,
+}
+
+/// The state of a write on the fast path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// The quorum is not met yet.
+    Pending,
+    /// The quorum is met, and further copies are outstanding.
+    Met,
+    /// The quorum is met, and all replicas have the write.
+    Complete,
+}
+
+impl Copies {
+    #[inline]
+    pub(super) fn may_take_fast_path(&self, context: &EventContext<'_>) -> bool {
+        let own = context.common.node;
+        self.owners.contains(&own)
+            && self.tally.counts_all_owners()
+            && self.owners.iter().all(|owner| *owner == own || self.may_batch(context, *owner))
+    }
+
+    #[inline]
+    pub(super) fn start_fast_path(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        self.fast_path = Some(Acks::default());
+        let key = context.effects.write(|out| out.extend_from_slice(&self.key));
+        let object = context.effects.write(|out| out.extend_from_slice(&self.object));
+        context.store_object(self.own_token(context, id), Home::Owned(self.partition), self.hash, (key, object));
+        let own = context.common.node;
+        let copy = self.batched_copy(context, id);
+        for &owner in self.owners.iter().filter(|owner| **owner != own) {
+            context.batch_copy(owner, &copy);
+        }
+        if mutated(Mutation::AckBeforeStored) {
+            self.count_on_fast_path(own, copy.entry.mark, true);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_on_fast_path(&self) -> bool {
+        self.fast_path.is_some()
+    }
+
+    /// Counts a stored copy. Returns false if the write is not on the fast path, or this reply has to end that.
+    #[inline]
+    pub(super) fn count_on_fast_path(&mut self, node: NodeId, mark: Fingerprint, is_durable: bool) -> bool {
+        let Some(acks) = &mut self.fast_path else { return false };
+        let Some(slot) = self.owners.iter().position(|owner| *owner == node) else { return false };
+        if let Strictness::Serving(same) | Strictness::Fixed(same) = self.strictness
+            && mark != same
+            && !bugs::FAST_PATH_IGNORES_ROUTES.is_on()
+        {
+            return false;
+        }
+        acks.stored |= 1 << slot;
+        acks.durable |= u32::from(is_durable) << slot;
+        true
+    }
+
+    /// The state of a write on the fast path; `None` if only the general path can decide it.
+    #[inline]
+    pub(crate) fn progress(&self, context: &EventContext<'_>, is_answered: bool) -> Option<Progress> {
+        let Acks { stored, durable } = self.fast_path?;
+        let is_complete = stored == (1 << self.owners.len()) - 1;
+        if !is_answered {
+            if !self.tally.is_met_by_owners(stored, durable) {
+                return if is_complete { None } else { Some(Progress::Pending) };
+            }
+            let has_more_replicas = context.routes.changed_copies().is_some_and(|copies| copies > self.quorum.n);
+            if has_more_replicas || self.is_in_one_zone(context, stored) {
+                return None;
+            }
+        }
+        Some(if is_complete { Progress::Complete } else { Progress::Met })
+    }
+
+    /// Whether the cluster has zones, and these slots are all in one of them.
+    #[inline]
+    fn is_in_one_zone(&self, context: &EventContext<'_>, slots: u32) -> bool {
+        let mut zones = self.owners_in(slots).filter_map(|owner| context.routes.zone(owner));
+        self.quorum.w > 1 && zones.next().is_some_and(|first| zones.all(|zone| zone == first))
+    }
+
+    fn owners_in(&self, slots: u32) -> impl Iterator<Item = NodeId> {
+        let owners = self.owners.iter().enumerate();
+        owners.filter(move |(slot, _)| slots >> slot & 1 == 1).map(|(_, owner)| *owner)
+    }
+
+    /// The replicas that a write on the fast path waits for.
+    pub(super) fn awaited_on_fast_path(&self) -> impl Iterator<Item = NodeId> {
+        self.owners_in(self.fast_path.map_or(0, |acks| !acks.stored))
+    }
+
+    /// Enters the requests and the acknowledgements so far into the tally, unless the write has left the fast path before.
+    pub(crate) fn leave_fast_path(&mut self, context: &EventContext<'_>) {
+        let Some(Acks { stored, durable }) = self.fast_path.take() else { return };
+        self.due_us.clear();
+        for (slot, &owner) in self.owners.iter().enumerate() {
+            let timeout_us = context.timeout_us(owner, Timing::Write) + carrying_us(self.object.len());
+            self.due_us.push(self.started_us + timeout_us);
+            self.tally.ask(owner, slot, true);
+            if stored >> slot & 1 == 1 {
+                self.tally.confirm(owner);
+                self.tally.answer(owner, if durable >> slot & 1 == 1 { Keeping::Durable } else { Keeping::Stored });
+            }
+        }
+    }
+}
