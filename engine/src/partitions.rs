@@ -9,6 +9,8 @@ use std::ops::Range;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Partitions {
     owned: Range<u16>,
+    /// The length of `owned`, which every lookup needs.
+    owned_count: u16,
     hints_from: u16,
     hints: u16,
 }
@@ -18,7 +20,8 @@ impl Partitions {
     /// after that range (asserted).
     pub(crate) fn new(owned: Range<u16>, hints_from: u16) -> Self {
         assert!(owned.end <= hints_from, "partitions of hints are behind the cluster's");
-        Self { owned, hints_from, hints: 0 }
+        let owned_count = owned.end - owned.start;
+        Self { owned, owned_count, hints_from, hints: 0 }
     }
 
     /// The data partitions.
@@ -54,11 +57,16 @@ impl Partitions {
     #[inline]
     pub(crate) fn slot(&self, partition: u16) -> usize {
         let index = partition.wrapping_sub(self.owned.start);
-        let owned = self.owned.end - self.owned.start;
-        if index < owned {
+        if index < self.owned_count {
             return usize::from(index);
         }
-        usize::from(owned) + usize::from(partition.wrapping_sub(self.hints_from))
+        self.slot_of_hints(partition)
+    }
+
+    #[cold]
+    #[inline]
+    fn slot_of_hints(&self, partition: u16) -> usize {
+        usize::from(self.owned_count) + usize::from(partition.wrapping_sub(self.hints_from))
     }
 
     /// Adds a hint partition; `None` when no number is left.

@@ -43,11 +43,16 @@ impl ActorTable {
     }
 
     /// The slot of `actor` with the context floor `floor`, allocated on first use. Fails when all slots are taken.
+    #[inline]
     pub fn intern(&mut self, actor: Actor, floor: Clock) -> Result<u16, ActorTableFull> {
         let pair = (actor, floor);
         if self.pairs.get(usize::from(self.last)) == Some(&pair) {
             return Ok(self.last);
         }
+        self.intern_other(pair)
+    }
+
+    fn intern_other(&mut self, pair: (Actor, Clock)) -> Result<u16, ActorTableFull> {
         let slot = match self.slots.get(&pair) {
             Some(slot) => *slot,
             None => self.add(pair)?,
@@ -59,6 +64,7 @@ impl ActorTable {
     /// The pair that `slot` stands for; `None` for [`ACTOR_IN_SIDE_TABLE`]. Panics for a slot that
     /// was never given out.
     #[must_use]
+    #[inline]
     pub fn resolve(&self, slot: u16) -> Option<(Actor, Clock)> {
         if slot == ACTOR_IN_SIDE_TABLE {
             return None;

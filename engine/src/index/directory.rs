@@ -59,10 +59,13 @@ impl KeyDirectory {
     /// Actor and context floor of an entry's version.
     #[inline]
     pub(crate) fn version_of(&self, partition: u16, entry: &Entry) -> (Actor, Clock) {
-        self.actors.resolve(entry.actor_slot).unwrap_or_else(|| {
-            let extra = self.side.get(partition, entry.hash);
-            extra.and_then(|extra| extra.actor).expect("an actor without a slot is in the side table")
-        })
+        self.actors.resolve(entry.actor_slot).unwrap_or_else(|| self.version_in_side_table(partition, entry.hash))
+    }
+
+    #[cold]
+    fn version_in_side_table(&self, partition: u16, hash: IndexHash) -> (Actor, Clock) {
+        let extra = self.side.get(partition, hash);
+        extra.and_then(|extra| extra.actor).expect("an actor without a slot is in the side table")
     }
 
     /// The dot of an entry's version; with siblings, that of the latest.
@@ -88,7 +91,7 @@ impl KeyDirectory {
     pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
         // Most rows exist only for an expiry time, and need no lookup here.
         let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
-        let has_context = || self.extra_of(partition, entry).is_some_and(|extra| !extra.context.is_empty());
+        let has_context = || !self.side.context_of(partition, entry.hash).is_empty();
         !(entry.has_siblings() || may_have_context && has_context())
     }
 
@@ -143,7 +146,7 @@ impl KeyDirectory {
         old_floor <= floor
             && old_floor < dot.clock
             && is_seen(&(actor, old.clock))
-            && self.extra_of(partition, old).is_none_or(|extra| extra.context.iter().all(is_seen))
+            && (!old.flags.contains(Flags::EXTRA) || self.side.context_of(partition, old.hash).iter().all(is_seen))
     }
 
     #[inline]

@@ -326,9 +326,16 @@ impl SideTable {
         Some(extra)
     }
 
+    /// The context entries in the key's row, which must exist.
+    #[inline(always)]
+    pub(crate) fn context_of(&self, partition: u16, hash: IndexHash) -> &[(Actor, Clock)] {
+        let row = self.table(partition).get(hash).expect("an entry with the flag has a row");
+        self.details_of(*row).map_or(&[], |details| &details.context)
+    }
+
     /// Fast path for a row that keeps its form, as that of a refreshed session or of a key that several nodes write: only
     /// its context changes, and its expiry moves on. Returns false and changes nothing otherwise.
-    #[inline]
+    #[inline(always)]
     fn update_in_place(&mut self, partition: u16, hash: IndexHash, extra: &Extra<'_>) -> bool {
         let Extra { expires_at_ms, ends_at_ms, context, .. } = *extra;
         let says_more = extra.has_expired || extra.actor.is_some() || !extra.siblings.is_empty();
@@ -347,9 +354,13 @@ impl SideTable {
         match row.details().map(|number| self.details.get_mut(number).expect("details live as long as their slot")) {
             None if context.is_empty() => {}
             Some(details) if details.has_only_context() && !context.is_empty() => {
-                self.heap_bytes -= details.heap_bytes();
-                details.context = SmallVec::from_slice(context);
-                self.heap_bytes += details.heap_bytes();
+                if details.context.len() == context.len() {
+                    details.context.copy_from_slice(context);
+                } else {
+                    self.heap_bytes -= details.heap_bytes();
+                    details.context = SmallVec::from_slice(context);
+                    self.heap_bytes += details.heap_bytes();
+                }
             }
             _ => return false,
         }
@@ -400,10 +411,14 @@ impl SideTable {
     }
 
     /// Replaces the key's row by `extra`; an empty one removes the row. Times are clamped to [`EXPIRY_MS_MAX`].
+    #[inline(always)]
     pub(crate) fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
-        if self.update_in_place(partition, hash, &extra) {
-            return;
+        if !self.update_in_place(partition, hash, &extra) {
+            self.replace_row(partition, hash, extra);
         }
+    }
+
+    fn replace_row(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
         if extra.is_empty() {
             self.remove(partition, hash);
             return;

@@ -110,25 +110,38 @@ impl<S: Slot> Table<S> {
         self.chunks.len() * CHUNK_BYTES + self.chunks.capacity() * size_of::<usize>()
     }
 
+    /// The slot of `hash`. A command looks its key up two to five times, and only the first lookup probes.
     #[inline(always)]
     pub(crate) fn get(&self, hash: IndexHash) -> Option<&S> {
-        self.locate(hash).map(|(chunk, offset)| &self.chunks[chunk][offset])
+        if let Some((chunk, offset)) = self.found_before(hash) {
+            return Some(&self.chunks[chunk][offset]);
+        }
+        self.probe(hash)
     }
 
-    /// The chunk and offset of `hash`. A command looks its key up two to five times, and only the first lookup probes.
+    /// The chunk and offset of `hash`, if the last lookup found it and it has not moved since.
     #[inline(always)]
-    fn locate(&self, hash: IndexHash) -> Option<(usize, usize)> {
+    fn found_before(&self, hash: IndexHash) -> Option<(usize, usize)> {
         let last = self.last_found.load(Relaxed);
-        let (chunk, offset) = ((last as u32 >> 8) as usize, usize::from(last as u8));
-        let is_there = |slots: &Chunk<S>| slots[offset].hash() == hash && !slots[offset].is_empty();
-        if (last >> 32) as u32 == hash.high as u32 && self.chunks.get(chunk).is_some_and(|slots| is_there(slots)) {
-            debug_assert_eq!(self.find(hash), Ok(chunk * CHUNK_SLOTS + offset), "a hash has one slot");
-            return Some((chunk, offset));
+        if (last >> 32) as u32 != hash.high as u32 {
+            return None;
         }
-        let index = self.find(hash).ok()?;
-        let (chunk, offset) = (index / CHUNK_SLOTS, index % CHUNK_SLOTS);
-        self.last_found.store(hash.high << 32 | (chunk as u64) << 8 | offset as u64, Relaxed);
+        let chunk = (last as u32 >> 8) as usize;
+        let offset = usize::from(last as u8);
+        let slot = &self.chunks.get(chunk)?[offset];
+        if slot.hash() != hash || slot.is_empty() {
+            return None;
+        }
+        debug_assert_eq!(self.find(hash), Ok(chunk * CHUNK_SLOTS + offset), "a hash has one slot");
         Some((chunk, offset))
+    }
+
+    /// Finds the slot of `hash`, and remembers where it is.
+    #[inline(never)]
+    fn probe(&self, hash: IndexHash) -> Option<&S> {
+        let (chunk, offset) = self.find_place(hash).ok()?;
+        self.last_found.store(hash.high << 32 | (chunk as u64) << 8 | offset as u64, Relaxed);
+        Some(&self.chunks[chunk][offset])
     }
 
     /// Prefetches the pointer to the chunk of `hash`.
@@ -152,9 +165,13 @@ impl<S: Slot> Table<S> {
     }
 
     /// The slot of `hash`, for changes that leave its hash as it is.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, hash: IndexHash) -> Option<&mut S> {
-        self.locate(hash).map(|(chunk, offset)| &mut self.chunks[chunk][offset])
+        if let Some((chunk, offset)) = self.found_before(hash) {
+            return Some(&mut self.chunks[chunk][offset]);
+        }
+        let index = self.find(hash).ok()?;
+        Some(self.slot_mut(index))
     }
 
     /// Grows so that `more` slots fit.
@@ -173,6 +190,9 @@ impl<S: Slot> Table<S> {
     #[inline]
     pub(crate) fn insert(&mut self, slot: S) -> Option<S> {
         assert!(!slot.is_empty(), "an empty slot cannot be told from none");
+        if let Some((chunk, offset)) = self.found_before(slot.hash()) {
+            return Some(std::mem::replace(&mut self.chunks[chunk][offset], slot));
+        }
         match self.find(slot.hash()) {
             Ok(index) => Some(std::mem::replace(self.slot_mut(index), slot)),
             Err(index) => {
@@ -268,20 +288,31 @@ impl<S: Slot> Table<S> {
     /// Where `hash` is, or else where it belongs.
     #[inline]
     fn find(&self, hash: IndexHash) -> Result<usize, usize> {
-        let mut start = self.home(hash.high);
-        while let Some(chunk) = self.chunks.get(start / CHUNK_SLOTS) {
-            for (offset, slot) in chunk[start % CHUNK_SLOTS..].iter().enumerate() {
+        let index = |(chunk, offset)| chunk * CHUNK_SLOTS + offset;
+        self.find_place(hash).map(index).map_err(index)
+    }
+
+    /// As [`Table::find`], but returns a chunk and an offset in it.
+    #[inline(always)]
+    fn find_place(&self, hash: IndexHash) -> Result<(usize, usize), (usize, usize)> {
+        let home = self.home(hash.high);
+        let mut chunk = home / CHUNK_SLOTS;
+        let mut first = home % CHUNK_SLOTS;
+        while let Some(slots) = self.chunks.get(chunk) {
+            for offset in first..CHUNK_SLOTS {
+                let slot = &slots[offset];
                 if slot.is_empty() || slot.high() > hash.high {
-                    return Err(start + offset);
+                    return Err((chunk, offset));
                 }
                 if slot.high() == hash.high && slot.low() >= hash.low {
                     let found = slot.low() == hash.low;
-                    return if found { Ok(start + offset) } else { Err(start + offset) };
+                    return if found { Ok((chunk, offset)) } else { Err((chunk, offset)) };
                 }
             }
-            start = (start / CHUNK_SLOTS + 1) * CHUNK_SLOTS;
+            chunk += 1;
+            first = 0;
         }
-        Err(start)
+        Err((chunk, first))
     }
 
     /// The first empty slot at or after `index`.
