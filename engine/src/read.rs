@@ -35,8 +35,8 @@ pub(crate) use objects::{expiries_in, siblings_of};
 
 /// Number of prefetch steps of [`Engine::warm`].
 pub const WARM_STEPS: u8 = 3;
-/// Bytes of a record to prefetch. The hardware prefetcher follows longer reads.
-const PREFETCH_BYTES: usize = 256;
+/// Bytes of a record to prefetch: the smallest size class. The hardware prefetcher follows longer reads.
+const PREFETCH_BYTES: usize = class_bytes(1);
 
 /// See [`Engine::has_memory_to_read`].
 const READS_MEMORY_SHARE: usize = 32;
@@ -228,7 +228,7 @@ impl<D: Disk> Engine<D> {
             return;
         };
         if let Some(bytes) = self.record_memory(&entry) {
-            prefetch_bytes(bytes, class_bytes(entry.size_class).min(PREFETCH_BYTES));
+            prefetch_bytes::<PREFETCH_BYTES>(bytes);
         }
     }
 

@@ -15,10 +15,18 @@ pub(crate) fn prefetch<T>(place: &T) {
     let _ = place;
 }
 
-/// Prefetches the first `bytes` bytes of `memory`, line by line.
+/// Prefetches the first `BYTES` bytes of `memory`, or all of it if it is shorter.
 #[inline(always)]
-pub(crate) fn prefetch_bytes(memory: &[u8], bytes: usize) {
-    let memory = &memory[..bytes.min(memory.len())];
+pub(crate) fn prefetch_bytes<const BYTES: usize>(memory: &[u8]) {
+    // With a constant length there is no loop.
+    match memory.first_chunk::<BYTES>() {
+        Some(first) => prefetch_lines(first),
+        None => prefetch_lines(memory),
+    }
+}
+
+#[inline(always)]
+fn prefetch_lines(memory: &[u8]) {
     memory.chunks(64).for_each(|line| prefetch(&line[0]));
     // An unaligned range touches one more cache line.
     memory.last().into_iter().for_each(prefetch);

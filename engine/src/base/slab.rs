@@ -7,6 +7,8 @@
 //! Invariant: a number belongs to one value from `insert` to `remove`; the numbers of removed values
 //! are handed out again before new ones, so that they stay below the largest count there ever was.
 
+use super::prefetch::prefetch;
+
 const PAGE_SLOTS: usize = 4096;
 const NO_SLOT: u64 = u64::MAX;
 
@@ -78,8 +80,14 @@ impl<T> Slab<T> {
     /// Prefetches both ends of a value.
     #[inline]
     pub(crate) fn prefetch(&self, number: u64) {
-        let page = self.pages.get(number as usize / PAGE_SLOTS).map_or(&[][..], Vec::as_slice);
-        page.iter().skip(number as usize % PAGE_SLOTS).take(2).for_each(super::prefetch::prefetch);
+        let Some(page) = self.pages.get(number as usize / PAGE_SLOTS) else { return };
+        let offset = number as usize % PAGE_SLOTS;
+        if let Some(slot) = page.get(offset) {
+            prefetch(slot);
+        }
+        if let Some(next) = page.get(offset + 1) {
+            prefetch(next);
+        }
     }
 
     #[inline]

@@ -81,10 +81,10 @@ impl AlignedBuffer {
         self.as_mut_slice()[before..].copy_from_slice(bytes);
     }
 
-    /// Prefetches the next `bytes` bytes after the end, as far as the buffer has used that memory before.
+    /// Prefetches the next `BYTES` bytes after the end, as far as the buffer has used that memory before.
     #[inline]
-    pub(crate) fn prefetch_behind(&self, bytes: usize) {
-        prefetch_bytes(&bytemuck::cast_slice(&self.blocks)[self.len..], bytes);
+    pub(crate) fn prefetch_behind<const BYTES: usize>(&self) {
+        prefetch_bytes::<BYTES>(&bytemuck::cast_slice(&self.blocks)[self.len..]);
     }
 
     /// Empties the buffer and keeps its memory.

@@ -7,7 +7,7 @@ use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
 
 use std::collections::VecDeque;
 
-use crate::format::record::{Kind, RecordRef};
+use crate::format::record::{Kind, RECORD_HEADER_BYTES, RecordHeader, RecordRef};
 use crate::index::side_table::{DatabaseKeys, Extra, SideTable};
 use crate::index::update::{FieldsView, RecordLists};
 use crate::index::versions::{Relation, SiblingDots, Versions, relation_of_plain};
@@ -254,7 +254,7 @@ impl KeyDirectory {
     }
 
     /// Advances the prefetch by one record.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
         self.prefetch_first(&mut cursor.far, false);
         self.prefetch_first(&mut cursor.near, true);
@@ -283,7 +283,7 @@ impl KeyDirectory {
 /// Takes the first of some records, and returns its key unless it is a flush marker.
 #[inline(always)]
 fn take_key(records: &mut &[u8]) -> Option<(u16, IndexHash)> {
-    let record = (!records.is_empty()).then(|| RecordRef::checked_before(records))?;
-    *records = &records[record.total_bytes()..];
-    (record.kind() != Kind::Mark).then(|| (record.partition(), IndexHash::of(record.hash())))
+    let header: RecordHeader = bytemuck::pod_read_unaligned(records.first_chunk::<RECORD_HEADER_BYTES>()?);
+    *records = &records[header.total_bytes as usize..];
+    (header.kind != Kind::Mark as u8).then(|| (header.partition, IndexHash::of(u128::from_le_bytes(header.hash))))
 }

@@ -376,7 +376,7 @@ impl SideTable {
     }
 
     /// Prefetches for a lookup of the key's row: first the chunk pointer, then (`is_near`) the slots.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
         // Most stores have no rows, and every request comes here.
         if self.len == 0 {
@@ -396,7 +396,7 @@ impl SideTable {
     }
 
     /// Prefetches a context, after [`SideTable::prefetch`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_details(&self, partition: u16, hash: IndexHash) {
         if self.has_details()
             && let Some(number) = self.table(partition).get(hash).and_then(|row| row.details())

@@ -158,8 +158,9 @@ impl<S: Slot> Table<S> {
         let home = self.home(hash.high);
         if let Some(chunk) = self.chunks.get(home / CHUNK_SLOTS) {
             // Every cache line of the first eight slots: the load factor is up to 0.9, so few keys are at their home.
+            let first = (home % CHUNK_SLOTS).min(CHUNK_SLOTS - 9);
             for ahead in [0, 2, 4, 6, 8] {
-                prefetch(&chunk[(home % CHUNK_SLOTS + ahead).min(CHUNK_SLOTS - 1)]);
+                prefetch(&chunk[first + ahead]);
             }
         }
     }
@@ -260,7 +261,9 @@ impl<S: Slot> Table<S> {
 
     #[inline]
     fn home(&self, high: u64) -> usize {
-        fast_range(high, self.homes[usize::from(high >> 32 >= self.border)] as usize)
+        let homes = self.homes[usize::from(high >> 32 >= self.border)];
+        // A home is below `homes`. Dividing 32 bits by the chunk size is cheaper than dividing 64.
+        fast_range(high, homes as usize) as u32 as usize
     }
 
     #[inline]

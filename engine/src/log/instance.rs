@@ -137,7 +137,7 @@ impl LogInstance {
         last.buffer.resize(start + bytes);
         // The device was the last to read this memory. Without a prefetch, a record's checksum would stall on cache
         // misses.
-        last.buffer.prefetch_behind(PREFETCH_BYTES);
+        last.buffer.prefetch_behind::<PREFETCH_BYTES>();
         let commit = Commit { instance: self.instance, ordinal: last.ordinal };
         (commit, &mut last.buffer.as_mut_slice()[start..])
     }

@@ -75,11 +75,15 @@ impl Trees {
     }
 
     /// Prefetches the memory that a write of a key changes: first the trees, then (`is_near`) their leaves.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch(&self, partition: u16, hash: IndexHash, is_near: bool) {
         let slot = self.partitions.slot(partition);
-        for tree in [self.trees.get(slot), self.deltas.get(slot).and_then(Deltas::latest)].into_iter().flatten() {
-            if is_near { tree.prefetch(hash) } else { prefetch(tree) }
+        let prefetch_tree = |tree: &MerkleTree| if is_near { tree.prefetch(hash) } else { prefetch(tree) };
+        if let Some(tree) = self.trees.get(slot) {
+            prefetch_tree(tree);
+        }
+        if let Some(delta) = self.deltas.get(slot).and_then(Deltas::latest) {
+            prefetch_tree(delta);
         }
     }
 
