@@ -240,10 +240,16 @@ impl<'a> RecordFields<'a> {
 #[must_use]
 #[inline]
 pub fn encoded_bytes(fields: &RecordFields<'_>) -> usize {
+    total_bytes(fields, optional::bytes(fields))
+}
+
+/// As [`encoded_bytes`], where the length of the optional fields is known.
+#[inline(always)]
+fn total_bytes(fields: &RecordFields<'_>, optional_bytes: usize) -> usize {
     assert!(fields.key.len() <= KEY_BYTES_MAX, "keys are bounded before they are stored");
     assert!(fields.value.len() <= VALUE_BYTES_MAX, "values are bounded before they are stored");
     assert!(fields.context.len() <= CONTEXT_ENTRIES_MAX, "contexts are bounded");
-    align(RECORD_HEADER_BYTES + optional::bytes(fields) + fields.key.len() + fields.value.len())
+    align(RECORD_HEADER_BYTES + optional_bytes + fields.key.len() + fields.value.len())
 }
 
 /// Writes the record over all of `out`, whose length is [`encoded_bytes`] (asserted).
@@ -275,9 +281,9 @@ pub(crate) fn in_memory(fields: &RecordFields<'_>) -> Vec<u8> {
 
 /// As [`encode`], but without the checksum, which must be added before the record leaves memory.
 pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
-    let total_bytes = encoded_bytes(fields);
-    assert_eq!(out.len(), total_bytes, "the space is of the record's size");
     let optional_bytes = optional::bytes(fields);
+    let total_bytes = total_bytes(fields, optional_bytes);
+    assert_eq!(out.len(), total_bytes, "the space is of the record's size");
     let header = RecordHeader {
         crc: 0,
         total_bytes: total_bytes as u32,

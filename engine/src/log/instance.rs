@@ -99,6 +99,7 @@ impl LogInstance {
     }
 
     /// Whether a record of this length can be appended now.
+    #[inline]
     pub(crate) fn has_room(&self, bytes: usize, limits: &Limits) -> bool {
         if self.fits_last(bytes, limits) {
             return true;
@@ -107,6 +108,7 @@ impl LogInstance {
             && (self.waiting.is_empty() || self.waiting_bytes + bytes <= limits.waiting_bytes_max)
     }
 
+    #[inline]
     fn fits_last(&self, bytes: usize, limits: &Limits) -> bool {
         let last = self.waiting.back().map(WaitingFrame::payload_bytes);
         self.instance == SMALL && last.is_some_and(|payload| payload + bytes <= limits.frame_bytes_max)
@@ -121,12 +123,13 @@ impl LogInstance {
     }
 
     /// Reserves space for a record of `bytes` whose oldest clock is `clock`. Returns its commit and the space to fill.
+    #[inline]
     pub(crate) fn append(&mut self, bytes: usize, clock: Clock, now_us: u64, limits: &Limits) -> (Commit, &mut [u8]) {
-        assert!(self.has_room(bytes, limits), "the caller asked for room");
         assert!(bytes > 0 && bytes.is_multiple_of(RECORD_ALIGNMENT), "records are aligned");
         // The log's smallest clock determines which tombstones may be purged.
         assert!(clock > Clock::ZERO, "no version is at clock zero");
         if !self.fits_last(bytes, limits) {
+            assert!(self.has_room(bytes, limits), "the caller asked for room");
             self.begin_frame(now_us);
         }
         self.waiting_bytes += bytes;

@@ -277,8 +277,8 @@ impl<D: Disk> Engine<D> {
             "the general merge has the same result"
         );
         self.check_merge(key, only.value.unwrap_or_default(), only.value.is_none(), counted, check)?;
-        let (context, mut body) = (object.context().to_context(), Vec::new());
-        let fields = fields_of(key, &[without_idle_expiry(only)], &context, &mut body);
+        let context = object.context().to_context();
+        let fields = fields_of_only(key, without_idle_expiry(only), &context);
         let bytes = self.check_length(&fields)?;
         let destination = self.destination_for(bytes, only.value, check)?;
         let after = self.store_record(key, &fields, bytes, destination, counted);
@@ -457,16 +457,26 @@ pub(crate) fn fields_of<'a>(
     context: &'a Context,
     body: &'a mut Vec<u8>,
 ) -> RecordFields<'a> {
-    let dot = siblings.last().map_or_else(|| highest_dot(context), |latest| latest.dot);
-    let fields = RecordFields::bare(key, Kind::Siblings, dot, context.floor());
     if let [only] = siblings {
-        let kind = if only.value.is_some() { Kind::Value } else { Kind::Tombstone };
-        let (expires_at_ms, value) = (only.expires_at_ms, only.value.unwrap_or_default());
-        let (context, value_dot, ends_at_ms) = (context.entries(), only.value_dot, only.ends_at_ms);
-        return RecordFields { kind, expires_at_ms, context, value_dot, ends_at_ms, value, ..fields };
+        return fields_of_only(key, *only, context);
     }
+    let dot = siblings.last().map_or_else(|| highest_dot(context), |latest| latest.dot);
     encode_object(context, siblings.iter().copied(), body);
-    RecordFields { value: body, ..fields }
+    RecordFields { value: body, ..RecordFields::bare(key, Kind::Siblings, dot, context.floor()) }
+}
+
+/// The record fields for a single version and its context.
+#[inline]
+fn fields_of_only<'a>(key: &Key<'a>, only: SiblingRef<'a>, context: &'a Context) -> RecordFields<'a> {
+    let kind = if only.value.is_some() { Kind::Value } else { Kind::Tombstone };
+    RecordFields {
+        expires_at_ms: only.expires_at_ms,
+        context: context.entries(),
+        value_dot: only.value_dot,
+        ends_at_ms: only.ends_at_ms,
+        value: only.value.unwrap_or_default(),
+        ..RecordFields::bare(key, kind, only.dot, context.floor())
+    }
 }
 
 /// Encodes an object as the record that a store would write; `None` if it is too long.

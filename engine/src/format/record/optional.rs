@@ -44,8 +44,7 @@ const _: () = assert!(
 pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     let expiry = if fields.expires_at_ms == 0 { 0 } else { EXPIRY_FIELD_BYTES };
     let value_dot = if fields.value_dot.is_none() { 0 } else { VALUE_DOT_FIELD_BYTES };
-    let context = if fields.context.is_empty() { 0 } else { context_bytes(fields) };
-    expiry + context + value_dot + typed_bytes(fields) + purge_time_bytes(fields)
+    expiry + context_bytes(fields) + value_dot + typed_bytes(fields) + purge_time_bytes(fields)
 }
 
 #[inline]
@@ -72,39 +71,33 @@ fn purge_time_bytes(fields: &RecordFields<'_>) -> usize {
     }
 }
 
+/// An entry that the dot implies is in the header already. A context has one entry per actor, so at most one such.
+#[inline(always)]
 fn context_bytes(fields: &RecordFields<'_>) -> usize {
-    match stored_entries(fields).count() {
+    let own = (fields.dot.actor, fields.dot.clock);
+    let has_implied = fields.context.iter().any(|entry| is_implied(*entry, own));
+    match fields.context.len() - usize::from(has_implied) {
         0 => 0,
         count => FIELD_HEADER_BYTES + count * CONTEXT_ENTRY_BYTES,
     }
 }
 
-/// The context entries that are stored. An entry that the dot implies is in the header already.
-fn stored_entries<'a>(fields: &RecordFields<'a>) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
-    let own = (fields.dot.actor, fields.dot.clock);
-    let entries = fields.context.iter().copied();
-    entries.filter(move |entry| !is_implied(*entry, own))
-}
-
 /// A dot covers the smaller clocks of its actor.
+#[inline]
 fn is_implied(entry: (Actor, Clock), own: (Actor, Clock)) -> bool {
     entry.0 == own.0 && entry.1 <= own.1
 }
 
+/// Writes the optional fields over all of `out`, whose length is [`bytes`] (asserted).
 pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
     if fields.expires_at_ms != 0 {
-        let (field, rest) = out.split_at_mut(EXPIRY_FIELD_BYTES);
-        field[..8].copy_from_slice(&field_header(TAG_EXPIRY, 8));
-        field[8..].copy_from_slice(&fields.expires_at_ms.to_le_bytes());
-        out = rest;
+        put_field(&mut out, TAG_EXPIRY, &[fields.expires_at_ms]);
     }
-    let (rest, purge_time) = out.split_at_mut(out.len() - purge_time_bytes(fields));
-    if let Some((head, instant)) = purge_time.split_first_chunk_mut::<FIELD_HEADER_BYTES>() {
-        *head = field_header(TAG_PURGE_TIME, instant.len());
-        instant.copy_from_slice(&fields.ends_at_ms.to_le_bytes()[..instant.len()]);
+    put_context(&mut out, fields);
+    if let Some(made) = fields.value_dot {
+        put_field(&mut out, TAG_VALUE_DOT, &[made.clock.raw(), made.actor.raw()]);
     }
-    let (rest, typed) = rest.split_at_mut(rest.len() - typed_bytes(fields));
-    if !typed.is_empty() {
+    if has_value(fields, value::is_typed) {
         let tag = if has_value(fields, value::needs_protocol_10) {
             TAG_TRANSACTIONAL
         } else if has_value(fields, value::is_cumulative) {
@@ -112,26 +105,54 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
         } else {
             TAG_TYPED
         };
-        typed.copy_from_slice(&field_header(tag, 0));
+        put_field(&mut out, tag, &[]);
     }
-    let (context, value_dot) = rest.split_at_mut(context_bytes(fields));
-    if let Some(made) = fields.value_dot {
-        value_dot[..8].copy_from_slice(&field_header(TAG_VALUE_DOT, 16));
-        value_dot[8..16].copy_from_slice(&made.clock.raw().to_le_bytes());
-        value_dot[16..].copy_from_slice(&made.actor.raw().to_le_bytes());
+    match fields.ends_at_ms {
+        0 => {}
+        purge_time if purge_time == fields.expires_at_ms => put_field(&mut out, TAG_PURGE_TIME, &[]),
+        purge_time => put_field(&mut out, TAG_PURGE_TIME, &[purge_time]),
     }
-    if !context.is_empty() {
-        let (head, entries) = context.split_at_mut(FIELD_HEADER_BYTES);
-        head.copy_from_slice(&field_header(TAG_CONTEXT, entries.len()));
-        let (slots, _) = entries.as_chunks_mut::<CONTEXT_ENTRY_BYTES>();
-        let mut last = None;
-        for (slot, (actor, clock)) in slots.iter_mut().zip(stored_entries(fields)) {
-            assert!(last < Some(actor) && clock > fields.floor, "a context is in normal form");
-            last = Some(actor);
-            slot[..8].copy_from_slice(&actor.raw().to_le_bytes());
-            slot[8..].copy_from_slice(&clock.raw().to_le_bytes());
+    assert!(out.is_empty(), "the fields fill their space");
+}
+
+/// Writes a field of whole words to the start of `out`, and moves `out` behind it.
+#[inline(always)]
+fn put_field(out: &mut &mut [u8], tag: u16, words: &[u64]) {
+    let contents = begin_field(out, tag, size_of_val(words));
+    for (slot, word) in contents.as_chunks_mut().0.iter_mut().zip(words) {
+        *slot = word.to_le_bytes();
+    }
+}
+
+/// As [`put_field`], for the context entries that the dot does not imply. Writes nothing if there are none.
+#[inline(always)]
+fn put_context(out: &mut &mut [u8], fields: &RecordFields<'_>) {
+    let own = (fields.dot.actor, fields.dot.clock);
+    let (slots, _) = out.get_mut(FIELD_HEADER_BYTES..).unwrap_or_default().as_chunks_mut::<CONTEXT_ENTRY_BYTES>();
+    let mut count = 0;
+    let mut last = None;
+    for &(actor, clock) in fields.context {
+        if is_implied((actor, clock), own) {
+            continue;
         }
+        assert!(last < Some(actor) && clock > fields.floor, "a context is in normal form");
+        last = Some(actor);
+        slots[count][..8].copy_from_slice(&actor.raw().to_le_bytes());
+        slots[count][8..].copy_from_slice(&clock.raw().to_le_bytes());
+        count += 1;
     }
+    if count > 0 {
+        begin_field(out, TAG_CONTEXT, count * CONTEXT_ENTRY_BYTES);
+    }
+}
+
+/// Writes a field's header to the start of `out`, and moves `out` behind the field. Returns the space of its contents.
+#[inline(always)]
+fn begin_field<'a>(out: &mut &'a mut [u8], tag: u16, bytes: usize) -> &'a mut [u8] {
+    let field = out.split_off_mut(..FIELD_HEADER_BYTES + bytes).expect("the fields fit their space");
+    let (header, contents) = field.split_at_mut(FIELD_HEADER_BYTES);
+    header.copy_from_slice(&field_header(tag, bytes));
+    contents
 }
 
 fn field_header(tag: u16, bytes: usize) -> [u8; 8] {
