@@ -56,13 +56,19 @@ impl GcState {
     }
 
     /// The object without the siblings whose purge time has passed. `None` if no sibling remains.
+    #[inline]
     pub(crate) fn without_purgeable<'a>(
         &self,
         object: &ObjectView<'a>,
         rest: &'a mut Vec<u8>,
     ) -> Option<ObjectView<'a>> {
+        if object.has_ends() { self.without_ended(object, rest) } else { Some(*object) }
+    }
+
+    /// As [`GcState::without_purgeable`], for an object with purge times.
+    fn without_ended<'a>(&self, object: &ObjectView<'a>, rest: &'a mut Vec<u8>) -> Option<ObjectView<'a>> {
         let has_ended = |sibling: &SiblingRef<'_>| sibling.has_ended(self.passed_ms);
-        if !object.has_ends() || !object.siblings().any(|sibling| has_ended(&sibling)) {
+        if !object.siblings().any(|sibling| has_ended(&sibling)) {
             return Some(*object);
         }
         let mut left = object.siblings().filter(|sibling| !has_ended(sibling)).peekable();

@@ -18,6 +18,8 @@ const HEADER_BYTES: usize = 8 + 4;
 const ENTRY_BYTES: usize = 8 + 8;
 /// Three replicas and the actor of Paxos writes. So many entries need no allocation, and are merged in place.
 const INLINE_ENTRIES: usize = 4;
+/// Up to so many entries, a scan is cheaper than a binary search.
+pub(crate) const SCANNED_ENTRIES_MAX: usize = 8;
 
 type Entries = SmallVec<[(Actor, Clock); INLINE_ENTRIES]>;
 
@@ -89,7 +91,14 @@ impl Context {
     #[must_use]
     #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
-        dot.clock <= self.floor || self.position(dot.actor).is_ok_and(|index| dot.clock <= self.entries[index].1)
+        if dot.clock <= self.floor {
+            return true;
+        }
+        let entries = self.entries();
+        if entries.len() <= SCANNED_ENTRIES_MAX {
+            return entries.iter().any(|&(actor, clock)| actor == dot.actor && dot.clock <= clock);
+        }
+        self.position(dot.actor).is_ok_and(|index| dot.clock <= entries[index].1)
     }
 
     /// Whether every dot of `other` is in the set.
@@ -182,11 +191,14 @@ impl Context {
     }
 
     /// Appends floor, count and entries, all little endian. Asserts [`Context::fits`].
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         assert!(self.fits(), "a merge checks the number of entries");
         out.reserve(self.encoded_bytes());
-        out.extend_from_slice(&self.floor.raw().to_le_bytes());
-        out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(&self.floor.raw().to_le_bytes());
+        header[8..].copy_from_slice(&(self.entries.len() as u32).to_le_bytes());
+        out.extend_from_slice(&header);
         for (actor, clock) in &self.entries {
             out.extend_from_slice([actor.raw(), clock.raw()].map(u64::to_le_bytes).as_flattened());
         }
@@ -198,8 +210,24 @@ impl Context {
     }
 
     /// Builds a context from entries that are already in normal form.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn from_normal(floor: Clock, entries: impl ExactSizeIterator<Item = (Actor, Clock)>) -> Context {
+        let count = entries.len();
+        if count > INLINE_ENTRIES {
+            return Context::from_many(floor, entries);
+        }
+        // Filling an array takes half the instructions of `collect`.
+        let mut inline = [(Actor::from_raw(0), Clock::ZERO); INLINE_ENTRIES];
+        for (slot, entry) in inline.iter_mut().zip(entries) {
+            *slot = entry;
+        }
+        let context = Context { floor, entries: Entries::from_buf_and_len(inline, count) };
+        context.assert_normal();
+        context
+    }
+
+    #[inline(never)]
+    fn from_many(floor: Clock, entries: impl Iterator<Item = (Actor, Clock)>) -> Context {
         let context = Context { floor, entries: entries.collect() };
         context.assert_normal();
         context

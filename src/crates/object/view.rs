@@ -16,6 +16,7 @@ use std::hash::{Hash, Hasher};
 
 use annulus_base::bytes::Reader;
 
+use crate::context::SCANNED_ENTRIES_MAX;
 use crate::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, DecodeError, Dot, read_clock};
 
 const FORMAT_PLAIN: u8 = 1;
@@ -212,7 +213,7 @@ impl<'a> ContextView<'a> {
     }
 
     /// Takes a context from the reader, without looking at its entries.
-    #[inline]
+    #[inline(always)]
     fn split(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
         let start = reader.rest();
         let floor = read_clock(reader)?;
@@ -224,18 +225,24 @@ impl<'a> ContextView<'a> {
         Ok(ContextView { bytes: &start[..CONTEXT_HEADER_BYTES + count * ENTRY_BYTES], floor })
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
         let context = ContextView::split(reader)?;
-        let (mut entries, mut last) = (Reader::new(&context.bytes[CONTEXT_HEADER_BYTES..]), None);
-        while !entries.rest().is_empty() {
-            let actor = Actor::from_raw(entries.u64()?);
-            let clock = read_clock(&mut entries)?;
+        let mut last = None;
+        for bytes in context.encoded_entries() {
+            let (actor, clock) = raw_entry(bytes);
+            let clock = Clock::from_raw(clock).ok_or(DecodeError::ClockRange)?;
             if clock <= context.floor || last.is_some_and(|last| last >= actor) {
                 return Err(DecodeError::Order);
             }
             last = Some(actor);
         }
         Ok(context)
+    }
+
+    #[inline]
+    fn encoded_entries(self) -> &'a [[u8; ENTRY_BYTES]] {
+        self.bytes[CONTEXT_HEADER_BYTES..].as_chunks().0
     }
 
     /// The encoding.
@@ -253,8 +260,7 @@ impl<'a> ContextView<'a> {
     /// The version vector above the floor: sorted by actor, one clock per actor.
     #[inline]
     pub fn entries(self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + 'a {
-        let (entries, _) = self.bytes[CONTEXT_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
-        entries.iter().map(entry)
+        self.encoded_entries().iter().map(entry)
     }
 
     /// Whether nothing is covered.
@@ -265,14 +271,16 @@ impl<'a> ContextView<'a> {
 
     /// Whether `dot` is in the set.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn covers(self, dot: Dot) -> bool {
         if dot.clock <= self.floor {
             return true;
         }
-        let (entries, _) = self.bytes[CONTEXT_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
-        let found = entries.binary_search_by_key(&dot.actor, |bytes| entry(bytes).0);
-        found.is_ok_and(|index| dot.clock <= entry(&entries[index]).1)
+        let entries = self.encoded_entries();
+        if entries.len() <= SCANNED_ENTRIES_MAX {
+            return entries.iter().map(raw_entry).any(|(actor, clock)| actor == dot.actor && dot.clock.raw() <= clock);
+        }
+        is_covered_by_many(entries, dot)
     }
 
     /// The largest clock in the set; [`Clock::ZERO`] if it is empty.
@@ -283,17 +291,31 @@ impl<'a> ContextView<'a> {
 
     /// Copies the view into an owned context.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn to_context(self) -> Context {
         Context::from_normal(self.floor, self.entries())
     }
 }
 
+/// Whether one of a context's entries covers `dot`.
+#[inline(never)]
+fn is_covered_by_many(entries: &[[u8; ENTRY_BYTES]], dot: Dot) -> bool {
+    let found = entries.binary_search_by_key(&dot.actor, |bytes| raw_entry(bytes).0);
+    found.is_ok_and(|index| dot.clock <= entry(&entries[index]).1)
+}
+
 #[inline]
 fn entry(bytes: &[u8; ENTRY_BYTES]) -> (Actor, Clock) {
+    let (actor, clock) = raw_entry(bytes);
+    (actor, Clock::from_raw(clock).expect("clocks were checked"))
+}
+
+/// An entry whose clock may be out of range.
+#[inline]
+fn raw_entry(bytes: &[u8; ENTRY_BYTES]) -> (Actor, u64) {
     let (actor, clock) = bytes.split_at(8);
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("half of an entry"));
-    (Actor::from_raw(number(actor)), Clock::from_raw(number(clock)).expect("clocks were checked"))
+    (Actor::from_raw(number(actor)), number(clock))
 }
 
 /// A checked, encoded object.
@@ -314,22 +336,16 @@ impl<'a> ObjectView<'a> {
         }
         let context = ContextView::read(&mut reader)?;
         let count = reader.u32()?;
-        if count as usize > reader.rest().len() / SIBLING_BYTES_MIN {
+        if u64::from(count) * SIBLING_BYTES_MIN as u64 > reader.rest().len() as u64 {
             return Err(DecodeError::Truncated);
         }
-        let (mut last, mut least_format) = (None, FORMAT_PLAIN);
-        for _ in 0..count {
-            let sibling = read_sibling(&mut reader)?;
-            least_format = least_format.max(format_of(&sibling));
-            if !context.covers(sibling.dot) {
-                return Err(DecodeError::Uncovered);
-            }
-            if last.is_some_and(|last| last >= sibling.dot) {
-                return Err(DecodeError::Order);
-            }
-            last = Some(sibling.dot);
-        }
-        if !reader.rest().is_empty() {
+        // Nearly every object has one sibling.
+        let (least_format, rest) = if count == 1 {
+            (format_of(&read_sibling(&mut reader, context)?), reader.rest())
+        } else {
+            check_siblings(reader, context, count)?
+        };
+        if !rest.is_empty() {
             return Err(DecodeError::Trailing);
         }
         if format != least_format {
@@ -408,7 +424,7 @@ impl<'a> ObjectView<'a> {
 }
 
 /// Takes a sibling and its flags from the reader, without checking that its fields agree.
-#[inline]
+#[inline(always)]
 fn split_sibling<'a>(reader: &mut Reader<'a>) -> Result<(SiblingRef<'a>, u8), DecodeError> {
     let head = reader.array::<SIBLING_BYTES_MIN>()?;
     let head = &mut Reader::new(&head);
@@ -424,17 +440,43 @@ fn split_sibling<'a>(reader: &mut Reader<'a>) -> Result<(SiblingRef<'a>, u8), De
     Ok((SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms }, flags))
 }
 
-fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeError> {
+/// Checks `count` siblings. Returns the oldest format that can encode them, and the bytes behind them.
+#[inline(never)]
+fn check_siblings<'a>(
+    mut reader: Reader<'a>,
+    context: ContextView<'_>,
+    count: u32,
+) -> Result<(u8, &'a [u8]), DecodeError> {
+    let mut last = None;
+    let mut least_format = FORMAT_PLAIN;
+    for _ in 0..count {
+        let sibling = read_sibling(&mut reader, context)?;
+        if last.is_some_and(|last| last >= sibling.dot) {
+            return Err(DecodeError::Order);
+        }
+        last = Some(sibling.dot);
+        least_format = least_format.max(format_of(&sibling));
+    }
+    Ok((least_format, reader.rest()))
+}
+
+/// Takes a sibling from the reader. Checks that its fields agree, and that the context covers it.
+#[inline(always)]
+fn read_sibling<'a>(reader: &mut Reader<'a>, context: ContextView<'_>) -> Result<SiblingRef<'a>, DecodeError> {
     let (sibling @ SiblingRef { dot, value, value_dot, ends_at_ms, .. }, flags) = split_sibling(reader)?;
     let is_sound = matches!((flags & !ENDS, value), (0 | HAS_VALUE_DOT, Some(_)) | (TOMBSTONE, None))
         && (flags & ENDS != 0) == (ends_at_ms != 0)
         && dot.clock != Clock::ZERO
         && value_dot.is_none_or(|made| dot.may_touch(made))
         && may_end(&sibling);
-    if is_sound { Ok(sibling) } else { Err(DecodeError::Field) }
+    if !is_sound {
+        return Err(DecodeError::Field);
+    }
+    if context.covers(dot) { Ok(sibling) } else { Err(DecodeError::Uncovered) }
 }
 
 /// The oldest format that can encode this sibling.
+#[inline]
 fn format_of(sibling: &SiblingRef<'_>) -> u8 {
     match (sibling.ends_at_ms, sibling.value_dot) {
         (0, None) => FORMAT_PLAIN,
@@ -444,6 +486,7 @@ fn format_of(sibling: &SiblingRef<'_>) -> u8 {
 }
 
 /// Whether the sibling's purge time is valid: a value cannot be purged before it expires.
+#[inline]
 fn may_end(sibling: &SiblingRef<'_>) -> bool {
     let expires = 1..=sibling.ends_at_ms;
     matches!(sibling.ends_at_ms, 0 | crate::retention::PINNED_MS)
@@ -474,6 +517,7 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
     out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
 }
 
+#[inline]
 fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     let value = sibling.value.unwrap_or_default();
     let value_bytes = u32::try_from(value.len()).expect("a value is below 4 GiB");
@@ -486,9 +530,11 @@ fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     assert!(may_end(&sibling), "a value does not end before it has expired");
     let ends = if sibling.ends_at_ms == 0 { 0 } else { ENDS };
     let words = [sibling.dot.clock.raw(), sibling.dot.actor.raw(), sibling.expires_at_ms];
-    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
-    out.push(flags | ends);
-    out.extend_from_slice(&value_bytes.to_le_bytes());
+    let mut head = [0; SIBLING_BYTES_MIN];
+    head[..24].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+    head[24] = flags | ends;
+    head[25..].copy_from_slice(&value_bytes.to_le_bytes());
+    out.extend_from_slice(&head);
     if let Some(made) = sibling.value_dot {
         assert!(sibling.dot.may_touch(made), "a value was there before it was touched");
         out.extend_from_slice(&made.clock.raw().to_le_bytes());
