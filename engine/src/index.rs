@@ -113,12 +113,18 @@ impl Index {
     /// fields of `entry` are in range.
     #[inline]
     pub fn insert(&mut self, partition: u16, entry: Entry) -> Option<Entry> {
-        let of = self.table_mut(partition);
-        let bytes = of.table.bytes();
-        let old = of.table.insert(entry.pack());
-        let grown = of.table.bytes().wrapping_sub(bytes);
-        let (was_live, is_live) = (old.is_some_and(|old| !old.is_tombstone()), !entry.is_tombstone());
-        self.account(partition, was_live, is_live);
+        let packed = entry.pack();
+        let table = &mut self.table_mut(partition).table;
+        // A write has nearly always just looked its key up.
+        if let Some(slot) = table.get_mut_if_found_before(entry.hash) {
+            let old = std::mem::replace(slot, packed);
+            self.account(partition, !old.is_tombstone(), !entry.is_tombstone());
+            return Some(old.unpack());
+        }
+        let bytes = table.bytes();
+        let old = table.insert(packed);
+        let grown = table.bytes().wrapping_sub(bytes);
+        self.account(partition, old.is_some_and(|old| !old.is_tombstone()), !entry.is_tombstone());
         self.len += usize::from(old.is_none());
         self.slot_bytes = self.slot_bytes.wrapping_add(grown);
         old.map(PackedEntry::unpack)
@@ -288,7 +294,7 @@ impl Index {
         self.tables.get_mut(self.partitions.slot(partition)).expect("the partition is this core's")
     }
 
-    #[inline]
+    #[inline(always)]
     fn account(&mut self, partition: u16, was_live: bool, is_live: bool) {
         if was_live != is_live {
             let of = self.table_mut(partition);

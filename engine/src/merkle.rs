@@ -24,7 +24,7 @@ use annulus_base::random;
 use annulus_object::Dot;
 
 use crate::base::prefetch::prefetch;
-use crate::index::IndexHash;
+use crate::index::{IndexHash, fast_range};
 
 /// The fewest leaves of a tree.
 pub const LEAVES_MIN: usize = 64;
@@ -117,8 +117,16 @@ impl MerkleTree {
     #[inline]
     pub(crate) fn prefetch(&self, hash: IndexHash) {
         if !self.leaves.is_empty() {
-            prefetch(&self.leaves[leaf_of(hash, self.leaves.len())]);
+            prefetch(&self.leaves[self.leaf_of(hash)]);
         }
+    }
+
+    /// As [`leaf_of`], without the logarithm. The leaves must be allocated.
+    #[inline]
+    fn leaf_of(&self, hash: IndexHash) -> usize {
+        let leaf = fast_range(hash.high, self.leaves.len());
+        debug_assert_eq!(leaf, leaf_of(hash, self.leaves.len()), "leaves are a power of two");
+        leaf
     }
 
     /// Adds a version of a key.
@@ -138,7 +146,7 @@ impl MerkleTree {
         if self.leaves.is_empty() {
             self.leaves = vec![0; LEAVES_MIN].into();
         }
-        let leaf = &mut self.leaves[leaf_of(hash, self.leaves.len())];
+        let leaf = &mut self.leaves[self.leaf_of(hash)];
         *leaf = change(*leaf, item.leaf);
         for (sum, addend) in self.root.iter_mut().zip(item.root) {
             *sum = change(*sum, addend);

@@ -63,6 +63,7 @@ pub(crate) struct PendingWrite {
 }
 
 impl PendingWrite {
+    #[inline(always)]
     pub(crate) fn view(&self) -> RecordRef<'_> {
         RecordRef::checked_before(&self.record)
     }

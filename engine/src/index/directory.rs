@@ -117,17 +117,26 @@ impl KeyDirectory {
     }
 
     /// The effect of merging a record into an entry.
+    #[inline(always)]
     pub(crate) fn relation(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
-        if let Some(new) = new.plain().filter(|_| !old.is_gone() && self.is_plain(partition, old)) {
+        if let Some(new) = new.plain()
+            && !old.is_gone()
+            && self.is_plain(partition, old)
+        {
             let (actor, floor) = self.version_of(partition, old);
             return relation_of_plain((Dot::new(old.clock, actor), floor), new);
         }
-        let exact = || self.versions_of_entry(partition, old).relation(&new.versions());
         if new.siblings.is_none() && self.is_superseded(partition, old, new.dot, new.floor, |dot| new.covers(dot)) {
-            debug_assert_eq!(exact(), Relation::Newer);
+            debug_assert_eq!(self.relation_of_versions(partition, old, new), Relation::Newer);
             return Relation::Newer;
         }
-        exact()
+        self.relation_of_versions(partition, old, new)
+    }
+
+    /// The general case of [`KeyDirectory::relation`].
+    #[inline(never)]
+    fn relation_of_versions(&self, partition: u16, old: &Entry, new: &FieldsView<'_>) -> Relation {
+        self.versions_of_entry(partition, old).relation(&new.versions())
     }
 
     /// Whether a single version is later than all that an entry has seen, and has seen all of that. Its context has this

@@ -351,7 +351,8 @@ impl SideTable {
         if !keeps_deadline || row.database() != extra.database || row.has_field_expiries() != extra.has_field_expiries {
             return false;
         }
-        match row.details().map(|number| self.details.get_mut(number).expect("details live as long as their slot")) {
+        let details = row.details().map(|number| self.details.get_mut(number));
+        match details.map(|details| details.expect("details live as long as their slot")) {
             None if context.is_empty() => {}
             Some(details) if details.has_only_context() && !context.is_empty() => {
                 if details.context.len() == context.len() {

@@ -175,6 +175,12 @@ impl<S: Slot> Table<S> {
         Some(self.slot_mut(index))
     }
 
+    /// As [`Table::get_mut`], but without probing: `None` also if the last lookup was for another hash.
+    #[inline(always)]
+    pub(crate) fn get_mut_if_found_before(&mut self, hash: IndexHash) -> Option<&mut S> {
+        self.found_before(hash).map(|(chunk, offset)| &mut self.chunks[chunk][offset])
+    }
+
     /// Grows so that `more` slots fit.
     pub(crate) fn reserve(&mut self, more: usize) {
         self.maybe_grow(more);
@@ -191,9 +197,6 @@ impl<S: Slot> Table<S> {
     #[inline]
     pub(crate) fn insert(&mut self, slot: S) -> Option<S> {
         assert!(!slot.is_empty(), "an empty slot cannot be told from none");
-        if let Some((chunk, offset)) = self.found_before(slot.hash()) {
-            return Some(std::mem::replace(&mut self.chunks[chunk][offset], slot));
-        }
         match self.find(slot.hash()) {
             Ok(index) => Some(std::mem::replace(self.slot_mut(index), slot)),
             Err(index) => {

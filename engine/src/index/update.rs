@@ -15,6 +15,9 @@ use crate::index::side_table::Extra;
 use crate::index::versions::{SiblingDots, Versions};
 use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_class};
 
+/// So many context entries of a record need no allocation.
+const INLINE_ENTRIES: usize = 4;
+
 /// The fields of a record that the index needs. They come from a record, or from the footer of a run.
 pub(crate) struct FieldsView<'a> {
     pub(crate) hash: u128,
@@ -38,16 +41,31 @@ pub(crate) struct FieldsView<'a> {
 
 /// The lists of a record: the entries of its context, and its siblings.
 pub(crate) struct RecordLists {
-    context: SmallVec<[(Actor, Clock); 4]>,
+    context: SmallVec<[(Actor, Clock); INLINE_ENTRIES]>,
     siblings: Option<SiblingDots>,
 }
 
 impl RecordLists {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn of(record: &RecordRef<'_>) -> Self {
         if record.is_plain() {
             return Self { context: SmallVec::new(), siblings: None };
         }
+        let entries = record.single_context_entries();
+        let count = entries.len();
+        if record.has_siblings() || count > INLINE_ENTRIES {
+            return Self::of_any(record);
+        }
+        // Filling an array takes half the instructions of `collect`.
+        let mut inline = [(Actor::from_raw(0), Clock::ZERO); INLINE_ENTRIES];
+        for (slot, entry) in inline.iter_mut().zip(entries) {
+            *slot = entry;
+        }
+        Self { context: SmallVec::from_buf_and_len(inline, count), siblings: None }
+    }
+
+    #[inline(never)]
+    fn of_any(record: &RecordRef<'_>) -> Self {
         if !record.has_siblings() {
             return Self { context: record.single_context_entries().collect(), siblings: None };
         }
@@ -57,14 +75,18 @@ impl RecordLists {
 }
 
 impl<'a> FieldsView<'a> {
+    #[inline(always)]
     pub(crate) fn of_record(record: &RecordRef<'_>, lists: &'a RecordLists) -> Self {
-        let expires_at_ms = record.expires_at_ms();
+        let (expires_at_ms, ends_at_ms) = match record.single() {
+            Some(only) => (only.expires_at_ms, only.ends_at_ms),
+            None => (record.expires_at_ms(), 0),
+        };
         Self {
             hash: record.hash(),
             dot: record.dot(),
             floor: record.floor(),
             expires_at_ms,
-            ends_at_ms: record.single_ends_at_ms(),
+            ends_at_ms,
             context: &lists.context,
             siblings: lists.siblings.as_deref(),
             is_tombstone: !record.has_value(),
@@ -238,7 +260,8 @@ impl KeyDirectory {
         if record.siblings.is_some() {
             flags = flags.with(Flags::SIBLINGS);
         }
-        if !extra.is_empty() {
+        let has_row = !extra.is_empty();
+        if has_row {
             flags = flags.with(Flags::EXTRA);
         }
         let entry = Entry { hash, clock: record.dot.clock, actor_slot, place, size_class: size_class(bytes), flags };
@@ -249,7 +272,7 @@ impl KeyDirectory {
         } else {
             self.tree_insert_siblings(partition, record, old);
         }
-        if !extra.is_empty() {
+        if has_row {
             self.side.set(partition, hash, extra);
         } else if old.is_some_and(|old| old.flags.contains(Flags::EXTRA)) {
             assert!(self.side.remove(partition, hash), "an entry with the flag has a row");

@@ -165,6 +165,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for a record written to `file`.
+    #[inline]
     pub(crate) fn wrote(&mut self, file: u16, record_bytes: usize, class: u8) {
         assert!(record_bytes <= class_bytes(class), "a read of the size class brings the whole record");
         let segment = self.get_mut(file);

@@ -48,10 +48,13 @@ impl FlushAllState {
     }
 
     /// The clock of the newest FLUSHALL, durable or pending.
+    #[inline]
     pub(crate) fn newest(&self) -> Option<Clock> {
-        let pending = self.pending.map(|marker| marker.clock);
-        let of_cluster = Some(self.cluster.to).filter(|clock| *clock > Clock::ZERO);
-        pending.max(self.marker.map(|(clock, _)| clock)).max(of_cluster)
+        // No marker is at clock zero.
+        let pending = self.pending.map_or(Clock::ZERO, |marker| marker.clock);
+        let durable = self.marker.map_or(Clock::ZERO, |(clock, _)| clock);
+        let newest = pending.max(durable).max(self.cluster.to);
+        (newest > Clock::ZERO).then_some(newest)
     }
 }
 

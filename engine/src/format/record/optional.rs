@@ -200,8 +200,35 @@ pub(super) fn find(mut fields: &[u8], tag: u16) -> Option<&[u8]> {
         if header as u16 >= tag {
             return (header as u16 == tag).then(|| &rest[..length]);
         }
-        fields = &rest[length.next_multiple_of(8)..];
+        fields = &rest[(length + 7) & !7..];
     }
+}
+
+/// The fields of a single version. One that is absent has its default value.
+#[derive(Default)]
+pub(super) struct VersionFields {
+    pub(super) expires_at_ms: u64,
+    pub(super) value_dot: Option<Dot>,
+    pub(super) ends_at_ms: u64,
+}
+
+/// Reads checked optional fields in one pass.
+#[inline(always)]
+pub(super) fn version_fields(mut fields: &[u8]) -> VersionFields {
+    let mut found = VersionFields::default();
+    while let Some((header, rest)) = fields.split_first_chunk::<FIELD_HEADER_BYTES>() {
+        let header = u64::from_le_bytes(*header);
+        let length = (header >> 32) as usize;
+        match header as u16 {
+            TAG_EXPIRY => found.expires_at_ms = u64::from_le_bytes(array(rest, 0)),
+            TAG_VALUE_DOT => found.value_dot = Some(value_dot(rest)),
+            TAG_PURGE_TIME if length == 0 => found.ends_at_ms = found.expires_at_ms,
+            TAG_PURGE_TIME => found.ends_at_ms = u64::from_le_bytes(array(rest, 0)),
+            _ => {}
+        }
+        fields = &rest[(length + 7) & !7..];
+    }
+    found
 }
 
 /// Walks the optional fields: `(tag, bytes)`, or an error as the last item.
@@ -268,13 +295,14 @@ fn check_value_dot(bytes: &[u8], (actor, clock): (Actor, Clock)) -> Result<(), R
 }
 
 /// Decodes a checked value dot field.
+#[inline]
 pub(super) fn value_dot(bytes: &[u8]) -> Dot {
     Dot::new(clock(u64::from_le_bytes(array(bytes, 0))), Actor::from_raw(u64::from_le_bytes(array(bytes, 8))))
 }
 
 /// The entries in a checked context field.
 #[inline]
-pub(super) fn entries(bytes: &[u8]) -> impl Iterator<Item = (Actor, Clock)> {
+pub(super) fn entries(bytes: &[u8]) -> impl ExactSizeIterator<Item = (Actor, Clock)> {
     let (chunks, _) = bytes.as_chunks::<CONTEXT_ENTRY_BYTES>();
     chunks.iter().map(|chunk| {
         let actor = Actor::from_raw(u64::from_le_bytes(array(chunk, 0)));

@@ -5,7 +5,7 @@
 //! Invariant: a [`RecordRef`] covers exactly one record whose lengths and contents were checked, so
 //! that no accessor can fail; only [`RecordRef::check`] also verifies the checksum.
 
-use super::optional::{self, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, clock};
+use super::optional::{self, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, VersionFields, clock};
 use super::{Kind, RECORD_HEADER_BYTES, RecordError, RecordHeader, array, peek_total_bytes};
 use annulus_object::{
     Actor, Clock, Context, Database, Dot, Object, ObjectView, Sibling, SiblingRef, encode_object, shown, value,
@@ -124,7 +124,7 @@ impl<'a> RecordRef<'a> {
 
     /// The bytes after the key: the value, or the encoded object of siblings.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn body(&self) -> &'a [u8] {
         let header = self.header();
         let key_start = RECORD_HEADER_BYTES + header.optional_bytes as usize;
@@ -169,13 +169,19 @@ impl<'a> RecordRef<'a> {
     }
 
     /// Whether any version has a value, expired or not.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_value(&self) -> bool {
         match self.kind() {
             Kind::Value => true,
             Kind::Tombstone | Kind::Mark => false,
-            Kind::Siblings => self.siblings().any(|sibling| sibling.value.is_some()),
+            Kind::Siblings => self.has_value_among_siblings(),
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn has_value_among_siblings(&self) -> bool {
+        self.siblings().any(|sibling| sibling.value.is_some())
     }
 
     /// Whether any version has a typed value.
@@ -186,16 +192,19 @@ impl<'a> RecordRef<'a> {
 
     /// Whether its only values are empty collections, so that the key counts as absent.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn is_hidden(&self) -> bool {
-        if !self.has_siblings() {
-            return value::is_hidden(self.body());
-        }
+        if self.has_siblings() { self.are_siblings_hidden() } else { value::is_hidden(self.body()) }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn are_siblings_hidden(&self) -> bool {
         self.is_typed() && self.siblings().filter_map(|sibling| sibling.value).all(value::is_hidden)
     }
 
     /// Whether DBSIZE counts its key until the values expire.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn counts_as_key(&self) -> bool {
         self.has_value() && !self.is_hidden()
     }
@@ -207,7 +216,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The database that the key counts for. A sole tombstone counts in none, and reports 0.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn database(&self) -> Database {
         match self.kind() {
             Kind::Value | Kind::Siblings if self.is_hidden() => Database::HIDDEN,
@@ -244,7 +253,13 @@ impl<'a> RecordRef<'a> {
     #[inline]
     pub fn floor(&self) -> Clock {
         let floor = clock(self.header().floor);
-        self.encoded_object().map_or(floor, |object| object.context().floor().max(floor))
+        if self.has_siblings() { self.floor_of_siblings().max(floor) } else { floor }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn floor_of_siblings(&self) -> Clock {
+        ObjectView::checked_before(self.body()).context().floor()
     }
 
     /// Entries of the context above the floor, sorted by actor. For a single version, the dot's own entry is omitted.
@@ -254,8 +269,8 @@ impl<'a> RecordRef<'a> {
     }
 
     /// As [`RecordRef::context_entries`]; none for siblings, which carry their own.
-    #[inline]
-    pub(crate) fn single_context_entries(&self) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
+    #[inline(always)]
+    pub(crate) fn single_context_entries(&self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + use<'a> {
         optional::entries(self.field(TAG_CONTEXT).unwrap_or_default())
     }
 
@@ -278,22 +293,22 @@ impl<'a> RecordRef<'a> {
     /// The version with this dot.
     #[inline]
     pub(crate) fn sibling(&self, dot: Dot) -> Option<SiblingRef<'a>> {
-        match self.encoded_object() {
-            Some(object) => object.sibling(dot),
-            None => self.single().filter(|single| single.dot == dot),
+        if self.has_siblings() {
+            return ObjectView::checked_before(self.body()).sibling(dot);
         }
+        self.single().filter(|single| single.dot == dot)
     }
 
     /// The version of a record that has exactly one in its own fields.
-    #[inline]
-    fn single(&self) -> Option<SiblingRef<'a>> {
+    #[inline(always)]
+    pub(crate) fn single(&self) -> Option<SiblingRef<'a>> {
         let value = match self.kind() {
             Kind::Value => Some(self.body()),
             Kind::Tombstone => None,
             Kind::Siblings | Kind::Mark => return None,
         };
-        let (dot, expires_at_ms, value_dot) = (self.dot(), self.single_expires_at_ms(), self.single_value_dot());
-        Some(SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms: self.single_ends_at_ms() })
+        let VersionFields { expires_at_ms, value_dot, ends_at_ms } = optional::version_fields(self.fields());
+        Some(SiblingRef { dot: self.dot(), expires_at_ms, value, value_dot, ends_at_ms })
     }
 
     /// The state that the record carries, values copied; `None` for a flush marker.
@@ -353,7 +368,7 @@ impl<'a> RecordRef<'a> {
         self.shown(now_ms).and_then(|shown| shown.value).unwrap_or_default()
     }
 
-    #[inline]
+    #[inline(always)]
     fn single_expires_at_ms(&self) -> u64 {
         self.field(TAG_EXPIRY).map_or(0, |bytes| u64::from_le_bytes(array(bytes, 0)))
     }
@@ -426,7 +441,7 @@ impl<'a> RecordRef<'a> {
         &self.bytes[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + optional_bytes]
     }
 
-    #[inline]
+    #[inline(always)]
     fn field(&self, tag: u16) -> Option<&'a [u8]> {
         optional::find(self.fields(), tag)
     }
