@@ -15,7 +15,7 @@
 //!
 //! Invariant: a version's context in memory covers everything that its record must shadow.
 
-use annulus_object::Clock;
+use annulus_object::{Clock, Context};
 
 use crate::format::record::{self, Kind, RecordRef};
 use crate::gc::GcState;
@@ -61,14 +61,18 @@ impl PrunableContexts {
 impl GcState {
     /// Prunes the context of a key whose newest version is at or below the GC horizon, so that other nodes do not see
     /// the entries.
+    #[inline(always)]
     pub(crate) fn prune_context(&self, partition: u16, versions: &mut Versions) {
-        // Nearly all keys have one version, and its writer had seen no other.
-        if versions.context.entries().len() <= 1 || self.partitions.is_hints(partition) {
-            return;
-        }
-        if versions.latest().is_some_and(|latest| latest.dot.clock <= self.horizon(partition)) {
+        if versions.latest().is_some_and(|latest| self.is_prunable(partition, &versions.context, latest.dot.clock)) {
             versions.context.keep_only(versions.siblings.iter().map(|version| version.dot));
         }
+    }
+
+    /// Whether [`GcState::prune_context`] applies to a key whose newest version has the clock `newest`.
+    #[inline(always)]
+    pub(crate) fn is_prunable(&self, partition: u16, context: &Context, newest: Clock) -> bool {
+        // Nearly all keys have one version, and its writer had seen no other.
+        context.entries().len() > 1 && !self.partitions.is_hints(partition) && newest <= self.horizon(partition)
     }
 
     /// Counts the entries of a partition whose contexts only a compaction can prune.

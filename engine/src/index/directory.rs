@@ -75,7 +75,7 @@ impl KeyDirectory {
     }
 
     /// An entry's row in the side table.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn extra_of(&self, partition: u16, entry: &Entry) -> Option<Extra<'_>> {
         if !entry.flags.contains(Flags::EXTRA) {
             return None;
@@ -84,6 +84,12 @@ impl KeyDirectory {
         // Without its row the version would appear to have no context and no expiry.
         assert!(extra.is_some(), "an entry with the flag has a row");
         extra
+    }
+
+    /// The context entries in an entry's row.
+    #[inline(always)]
+    pub(crate) fn context_of(&self, partition: u16, entry: &Entry) -> &[(Actor, Clock)] {
+        if entry.flags.contains(Flags::EXTRA) { self.side.context_of(partition, entry.hash) } else { &[] }
     }
 
     /// Whether an entry is a single version whose dot and context floor are its whole context.
@@ -155,7 +161,7 @@ impl KeyDirectory {
         old_floor <= floor
             && old_floor < dot.clock
             && is_seen(&(actor, old.clock))
-            && (!old.flags.contains(Flags::EXTRA) || self.side.context_of(partition, old.hash).iter().all(is_seen))
+            && self.context_of(partition, old).iter().all(is_seen)
     }
 
     #[inline]
@@ -173,13 +179,21 @@ impl KeyDirectory {
     /// When the entry's value expires.
     #[inline]
     pub(crate) fn expires_at(&self, partition: u16, entry: &Entry) -> Option<u64> {
-        self.extra_of(partition, entry).map(|extra| extra.expires_at_ms).filter(|at| *at > 0)
+        if !entry.flags.contains(Flags::EXTRA) {
+            return None;
+        }
+        Some(self.side.expires_at_ms(partition, entry.hash)).filter(|at| *at > 0)
     }
 
     /// Whether an entry has siblings of which one is not a tombstone. Only the record shows which of them have expired.
+    #[inline]
     pub(crate) fn has_sibling_with_value(&self, partition: u16, entry: &Entry) -> bool {
-        let has_value = |extra: Extra<'_>| extra.siblings.iter().any(|version| !version.deletes);
-        entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
+        entry.has_siblings() && self.siblings_of(partition, entry).iter().any(|version| !version.deletes)
+    }
+
+    #[cold]
+    fn siblings_of(&self, partition: u16, entry: &Entry) -> &[Version] {
+        self.extra_of(partition, entry).map_or(&[], |extra| extra.siblings)
     }
 
     /// Whether an entry's latest sibling is a tombstone that was written when all other siblings had expired.

@@ -306,7 +306,7 @@ impl SideTable {
 
     /// The key's row.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, partition: u16, hash: IndexHash) -> Option<Extra<'_>> {
         let slot = *self.table(partition).get(hash)?;
         let mut extra = Extra {
@@ -331,6 +331,11 @@ impl SideTable {
     pub(crate) fn context_of(&self, partition: u16, hash: IndexHash) -> &[(Actor, Clock)] {
         let row = self.table(partition).get(hash).expect("an entry with the flag has a row");
         self.details_of(*row).map_or(&[], |details| &details.context)
+    }
+
+    /// The [`Extra::expires_at_ms`] of the key's row, which must exist.
+    pub(crate) fn expires_at_ms(&self, partition: u16, hash: IndexHash) -> u64 {
+        self.table(partition).get(hash).expect("an entry with the flag has a row").expires_at_ms()
     }
 
     /// Fast path for a row that keeps its form, as that of a refreshed session or of a key that several nodes write: only

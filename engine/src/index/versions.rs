@@ -68,13 +68,12 @@ impl Versions {
     }
 
     /// A single version, with the context floor and entries that its writer had seen.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn single(version: Version, floor: Clock, entries: &[(Actor, Clock)]) -> Self {
-        let (before, after) = entries.split_at(entries.partition_point(|(actor, _)| *actor < version.dot.actor));
-        let mut context = Context::from_parts(floor, before.iter().copied());
-        context.insert(version.dot);
-        after.iter().for_each(|&(actor, clock)| context.insert(Dot::new(clock, actor)));
-        Self { siblings: SmallVec::from_slice(&[version]), context }
+        let siblings = SmallVec::from_buf_and_len([version; 2], 1);
+        let mut versions = Self { siblings, context: Context::with_floor(floor) };
+        add_in_order(&mut versions.context, version.dot, entries);
+        versions
     }
 
     /// Whether nothing was ever seen.
@@ -165,6 +164,21 @@ impl Versions {
         self.siblings.retain(|version| version.dot.clock > marker);
         self.context.raise_floor(marker);
         self.assert_invariant();
+    }
+}
+
+/// Adds a dot and sorted entries to a context. In the order of their actors, each is only appended.
+#[inline(always)]
+pub(crate) fn add_in_order(context: &mut Context, dot: Dot, mut entries: &[(Actor, Clock)]) {
+    while let [(actor, clock), rest @ ..] = entries
+        && *actor < dot.actor
+    {
+        context.insert(Dot::new(*clock, *actor));
+        entries = rest;
+    }
+    context.insert(dot);
+    for &(actor, clock) in entries {
+        context.insert(Dot::new(clock, actor));
     }
 }
 

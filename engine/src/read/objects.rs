@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use annulus_object::{Dot, SiblingRef, Version, encode_object};
+use annulus_object::{Context, Dot, SiblingRef, Version, encode_object};
 use smallvec::SmallVec;
 
 use super::Record;
@@ -15,7 +15,7 @@ use crate::ReadPlan;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::format::record::RecordRef;
-use crate::index::versions::Versions;
+use crate::index::versions::{Versions, add_in_order};
 use crate::index::{Entry, IndexHash};
 use crate::log::instance::Commit;
 use crate::write::merge::without_idle_expiry;
@@ -45,6 +45,64 @@ impl<D: Disk> Engine<D> {
 
     /// As [`Engine::object`]. Uses `fetched`, read for the plan of an earlier lookup, if it still has all live values.
     pub fn object_with(&mut self, key: &Key<'_>, fetched: Option<&Rc<Record>>, out: &mut Vec<u8>) -> ObjectFound {
+        if let Some(entry) = self.sole_durable_value(key) {
+            return self.object_of_sole_value(key, &entry, fetched, out);
+        }
+        self.any_object(key, fetched, out)
+    }
+
+    /// The entry of a key whose only version is a durable value that no FLUSHALL affects.
+    #[inline(always)]
+    fn sole_durable_value(&self, key: &Key<'_>) -> Option<Entry> {
+        if self.pending.get(key.hash).is_some() || self.flush_all.pending.is_some() {
+            return None;
+        }
+        let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash))?;
+        let is_sole_value = !entry.is_tombstone() && !entry.has_siblings() && !self.flush_all.hides(entry.clock);
+        is_sole_value.then_some(entry)
+    }
+
+    /// The common case of [`Engine::object_with`], which needs no lists of siblings.
+    #[inline(always)]
+    fn object_of_sole_value(
+        &mut self,
+        key: &Key<'_>,
+        entry: &Entry,
+        fetched: Option<&Rc<Record>>,
+        out: &mut Vec<u8>,
+    ) -> ObjectFound {
+        let (actor, floor) = self.keydir.version_of(key.partition, entry);
+        let dot = Dot::new(entry.clock, actor);
+        let mut context = Context::with_floor(floor);
+        add_in_order(&mut context, dot, self.keydir.context_of(key.partition, entry));
+        if let Some(marker) = self.flush_all.newest() {
+            context.raise_floor(marker);
+        }
+        if self.gc.is_prunable(key.partition, &context, dot.clock) {
+            context.keep_only([dot]);
+        }
+        debug_assert!(
+            {
+                let mut versions = self.stored_versions(key);
+                self.gc.prune_context(key.partition, &mut versions);
+                versions.context == context && versions.siblings.len() == 1 && *live_dots(&versions) == [dot]
+            },
+            "the general lookup has the same versions"
+        );
+        match self.indexed_record((key.partition, entry), Some(key.hash), &[dot], fetched) {
+            Err(plan) => ObjectFound::OnDisk(plan),
+            Ok(record) if record.key() != key.bytes => ObjectFound::Absent { after: None },
+            Ok(record) => {
+                let only = record.sibling(dot).expect("a live value is not turned into a delete");
+                encode_object(&context, [without_idle_expiry(only)], out);
+                ObjectFound::Here { after: None }
+            }
+        }
+    }
+
+    /// The general case of [`Engine::object_with`].
+    #[inline(never)]
+    fn any_object(&mut self, key: &Key<'_>, fetched: Option<&Rc<Record>>, out: &mut Vec<u8>) -> ObjectFound {
         if !self.is_known(key) {
             return ObjectFound::Absent { after: self.after_flush_all() };
         }

@@ -80,15 +80,21 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
+        let marker = self.flush_all.newest();
+        if let Some(marker) = marker {
+            versions.apply_flush_all(marker);
+        }
         self.gc.prune_context(key.partition, &mut versions);
-        self.waiting_merges.join(key.hash, &mut versions);
-        if let Some(marker) = self.flush_all.newest() {
+        if self.waiting_merges.is_waiting(key.hash) {
+            self.waiting_merges.join(key.hash, &mut versions);
+        }
+        if let Some(marker) = marker {
             versions.apply_flush_all(marker);
         }
         // Report a key deleted by FLUSHALL as unknown: every store has the flush clock, and no replica should fetch the
         // remainder.
         if versions.siblings.is_empty() && versions.context.entries().is_empty() {
-            return Versions::default();
+            versions.context.clear();
         }
         versions
     }
@@ -136,23 +142,23 @@ impl<D: Disk> Engine<D> {
     /// As [`Engine::versions`], but without waiting merges, and with the context of a purged key, which a new record of
     /// the key must include.
     pub(crate) fn stored_versions(&self, key: &Key<'_>) -> Versions {
-        self.known_versions(key, true)
-    }
-
-    #[inline]
-    fn known_versions(&self, key: &Key<'_>, with_hidden: bool) -> Versions {
-        let mut versions = match self.pending.get(key.hash) {
-            Some(pending) => Versions::of_record(&pending.view()),
-            None => {
-                let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
-                let entry = entry.filter(|entry| with_hidden || !entry.is_gone());
-                entry.map(|entry| self.keydir.versions_of_entry(key.partition, &entry)).unwrap_or_default()
-            }
-        };
+        let mut versions = self.known_versions(key, true);
         if let Some(marker) = self.flush_all.newest() {
             versions.apply_flush_all(marker);
         }
         versions
+    }
+
+    /// The versions of a key's newest record, even those that a FLUSHALL hides.
+    #[inline(always)]
+    fn known_versions(&self, key: &Key<'_>, with_hidden: bool) -> Versions {
+        if let Some(pending) = self.pending.get(key.hash) {
+            return Versions::of_record(&pending.view());
+        }
+        match self.keydir.index.get(key.partition, IndexHash::of(key.hash)) {
+            Some(entry) if with_hidden || !entry.is_gone() => self.keydir.versions_of_entry(key.partition, &entry),
+            _ => Versions::default(),
+        }
     }
 
     /// Merges an object into the stored state of a key. A refusal changes nothing. A tombstone is an ordinary version.

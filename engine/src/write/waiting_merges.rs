@@ -113,11 +113,7 @@ impl WaitingMerges {
     }
 
     /// Merges the versions of a key's waiting objects into `versions`.
-    #[inline]
     pub(crate) fn join(&self, hash: u128, versions: &mut Versions) {
-        if self.by_key.is_empty() {
-            return;
-        }
         for ticket in self.by_key.get(&KeyedHash::new(hash)).into_iter().flatten() {
             versions.take_in(&self.merges[ticket].versions);
         }

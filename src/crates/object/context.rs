@@ -116,7 +116,7 @@ impl Context {
     }
 
     /// Adds `dot` and every smaller clock of its actor.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, dot: Dot) {
         if dot.clock <= self.floor {
             return;

@@ -517,7 +517,7 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
     out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
 }
 
-#[inline]
+#[inline(always)]
 fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     let value = sibling.value.unwrap_or_default();
     let value_bytes = u32::try_from(value.len()).expect("a value is below 4 GiB");
