@@ -280,6 +280,7 @@ impl Index {
 
     /// Bytes of memory in use: all slots, filled or not, and the tables themselves.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.slot_bytes + self.tables.capacity() * size_of::<PartitionTable>()
     }

@@ -261,6 +261,7 @@ impl MemoryStore {
     }
 
     /// Bytes of memory in use, including allocator rounding.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.cells.bytes() + self.medium.bytes() + self.boxed_bytes + self.boxed.bytes()
     }

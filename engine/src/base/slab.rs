@@ -24,6 +24,8 @@ pub(crate) struct Slab<T> {
     pages: Vec<Vec<Slot<T>>>,
     free: u64,
     len: usize,
+    /// The slots in all pages, full or free.
+    slots: usize,
 }
 
 impl<T> Slab<T> {
@@ -31,7 +33,7 @@ impl<T> Slab<T> {
     pub(crate) const SLOT_BYTES: usize = size_of::<Slot<T>>();
 
     pub(crate) const fn new() -> Slab<T> {
-        Slab { pages: Vec::new(), free: NO_SLOT, len: 0 }
+        Slab { pages: Vec::new(), free: NO_SLOT, len: 0, slots: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -39,13 +41,14 @@ impl<T> Slab<T> {
     }
 
     /// Bytes of all slots ever used since the slab was last empty.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.slots() * Self::SLOT_BYTES
+        self.slots * Self::SLOT_BYTES
     }
 
     /// The values, by ascending number.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        (0..self.slots() as u64).filter_map(|number| Some((number, self.get(number)?)))
+        (0..self.slots as u64).filter_map(|number| Some((number, self.get(number)?)))
     }
 
     /// Stores `value` and returns its number.
@@ -65,7 +68,8 @@ impl<T> Slab<T> {
         }
         let page = self.pages.last_mut().expect("a page was just pushed");
         page.push(Slot::Full(value));
-        self.slots() as u64 - 1
+        self.slots += 1;
+        self.slots as u64 - 1
     }
 
     #[inline]
@@ -121,12 +125,9 @@ impl<T> Slab<T> {
         self.pages.truncate(1);
         self.pages.shrink_to(1);
         self.pages.iter_mut().for_each(Vec::clear);
-        (self.free, self.len) = (NO_SLOT, 0);
-    }
-
-    fn slots(&self) -> usize {
-        let full = self.pages.len().saturating_sub(1) * PAGE_SLOTS;
-        full + self.pages.last().map_or(0, Vec::len)
+        self.free = NO_SLOT;
+        self.len = 0;
+        self.slots = 0;
     }
 
     #[inline]

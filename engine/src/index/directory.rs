@@ -52,6 +52,7 @@ impl KeyDirectory {
         self.trees.add_hints();
     }
 
+    #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
         self.index.bytes() + self.side.bytes() + self.trees.bytes()
     }

@@ -674,6 +674,7 @@ impl SideTable {
 
     /// Bytes of memory in use.
     #[must_use]
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
         let tables =
             self.tables.capacity() * size_of::<Table<Packed>>() + 2 * self.pinned.len() * size_of::<PinnedKey>();

@@ -52,6 +52,8 @@ pub(crate) struct LogInstance {
     /// Segments that are no longer needed. They are reused once a durable frame has moved the log tail past them.
     pub(crate) passed: VecDeque<u16>,
     free_buffers: Vec<AlignedBuffer>,
+    /// The capacity of the buffers in `waiting` and in `free_buffers`.
+    buffer_bytes: usize,
     next_ordinal: u64,
     previous_crc: u32,
     pub(crate) log_tail: u64,
@@ -116,7 +118,7 @@ impl LogInstance {
 
     fn begin_frame(&mut self, now_us: u64) {
         let mut buffer = self.free_buffers.pop().unwrap_or_default();
-        buffer.resize(PAYLOAD_START);
+        self.buffer_bytes += resize(&mut buffer, PAYLOAD_START);
         let ordinal = self.next_ordinal;
         self.waiting.push_back(WaitingFrame { ordinal, buffer, records: 0, began_us: now_us, min_clock: Clock::MAX });
         self.next_ordinal += 1;
@@ -137,7 +139,7 @@ impl LogInstance {
         last.records += 1;
         last.min_clock = last.min_clock.min(clock);
         let start = last.buffer.len();
-        last.buffer.resize(start + bytes);
+        self.buffer_bytes += resize(&mut last.buffer, start + bytes);
         // The device was the last to read this memory. Without a prefetch, a record's checksum would stall on cache
         // misses.
         last.buffer.prefetch_behind::<PREFETCH_BYTES>();
@@ -158,6 +160,7 @@ impl LogInstance {
         let InFlightFrame { ordinal, records, min_clock, payload_bytes, .. } = *failed;
         buffer.resize(PAYLOAD_START + payload_bytes);
         self.waiting_bytes += payload_bytes;
+        self.buffer_bytes += buffer.capacity();
         self.waiting.push_front(WaitingFrame { ordinal, buffer, records, began_us: 0, min_clock });
     }
 
@@ -215,9 +218,7 @@ impl LogInstance {
         assert!(active.offset + frame_bytes as u64 <= segment.bytes, "a frame fits its segment");
         assert_eq!(active.number == 0, active.offset == HEADROOM as u64, "the header is written with the first frame");
         assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
-        let WaitingFrame { ordinal, mut buffer, records, min_clock, .. } =
-            self.waiting.pop_front().expect("checked above");
-        self.waiting_bytes -= payload_bytes;
+        let WaitingFrame { ordinal, mut buffer, records, min_clock, .. } = self.pop_waiting().expect("checked above");
         buffer.resize(HEADROOM + frame_bytes);
         let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
         let fields = FrameFields {
@@ -327,10 +328,11 @@ impl LogInstance {
         failed
     }
 
-    /// Removes the first queued frame, which the caller then fails.
+    /// Removes the first queued frame, which the caller then writes or fails.
     pub(crate) fn pop_waiting(&mut self) -> Option<WaitingFrame> {
         let waiting = self.waiting.pop_front()?;
         self.waiting_bytes -= waiting.payload_bytes();
+        self.buffer_bytes -= waiting.buffer.capacity();
         Some(waiting)
     }
 
@@ -341,6 +343,7 @@ impl LogInstance {
             && buffer.capacity() <= 2 * limits.frame_bytes_max + HEADROOM
         {
             buffer.clear();
+            self.buffer_bytes += buffer.capacity();
             self.free_buffers.push(buffer);
         }
     }
@@ -372,12 +375,21 @@ impl LogInstance {
     }
 
     /// Memory of frames and buffers.
+    #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
-        let waiting: usize = self.waiting.iter().map(|waiting| waiting.buffer.capacity()).sum();
-        let free: usize = self.free_buffers.iter().map(AlignedBuffer::capacity).sum();
+        let buffers = self.waiting.iter().map(|waiting| &waiting.buffer).chain(&self.free_buffers);
+        debug_assert_eq!(self.buffer_bytes, buffers.map(AlignedBuffer::capacity).sum(), "every buffer is counted");
         let unentered = self.unentered.as_ref().map_or(0, |(_, buffer)| buffer.capacity());
-        waiting + free + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
+        self.buffer_bytes + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
     }
+}
+
+/// Resizes a buffer, and returns by how much its capacity has grown.
+#[inline]
+fn resize(buffer: &mut AlignedBuffer, bytes: usize) -> usize {
+    let capacity = buffer.capacity();
+    buffer.resize(bytes);
+    buffer.capacity() - capacity
 }
 
 /// Room at the start of every frame's buffer for a segment's header, so that activating a segment is part of the first
