@@ -576,6 +576,27 @@ mod tests {
         }
 
         #[test]
+        fn short_and_long_contexts_cover_the_same_dots(
+            floor in 0..4u64,
+            entries in prop::collection::vec((0..16u64, 1..10u64), 0..3 * SCANNED_ENTRIES_MAX),
+        ) {
+            let dot = |(actor, clock)| Dot::new(Clock::from_raw(clock).unwrap(), Actor::from_raw(actor));
+            let mut context = Context::with_floor(Clock::from_raw(floor).unwrap());
+            entries.iter().for_each(|entry| context.insert(dot(*entry)));
+            let mut bytes = Vec::new();
+            context.encode(&mut bytes);
+            let view = ContextView::check(&bytes).unwrap();
+            prop_assert_eq!(&view.to_context(), &context);
+            for actor in 0..17 {
+                for clock in 1..11 {
+                    let is_covered = clock <= floor || entries.iter().any(|entry| entry.0 == actor && clock <= entry.1);
+                    prop_assert_eq!(context.covers(dot((actor, clock))), is_covered);
+                    prop_assert_eq!(view.covers(dot((actor, clock))), is_covered);
+                }
+            }
+        }
+
+        #[test]
         fn a_view_covers_what_the_context_covers(object in any_object(1), clock in 1..10u64, actor in 0..5u64) {
             let mut bytes = Vec::new();
             object.encode(&mut bytes);
