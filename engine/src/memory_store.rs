@@ -162,7 +162,8 @@ impl MemoryStore {
             && ShortCells::cell_bytes(LENGTHS_BYTES + optional + fields.key.len() + fields.value.len()) == cell.len();
         if fits {
             cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
-            record::encode_behind_header(fields, optional, &mut cell[LENGTHS_BYTES..]);
+            let written = record::encode_behind_header(fields, &mut cell[LENGTHS_BYTES..]);
+            assert!(written == optional, "the cell has the lengths of its record");
         }
         fits
     }

@@ -460,7 +460,7 @@ pub(crate) fn plan<F>(segments: &Segments<F>, files: &PartitionFiles<F>, partiti
     }
 }
 
-#[inline]
+#[inline(always)]
 fn shown_of<'a>(record: RecordRef<'a>, key: &Key<'_>, now_ms: u64) -> Found<'a> {
     if shows(&record, key, now_ms) { Found::Here { record, after: None } } else { Found::Absent { after: None } }
 }

@@ -41,7 +41,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Checks that there is room for a record of `bytes`, whose newest version is `value`, or a delete.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn destination_for(
         &mut self,
         bytes: usize,

@@ -56,6 +56,8 @@ pub(crate) const TAIL_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 pub(crate) struct PendingWrite {
     pub(crate) commit: Commit,
     pub(crate) partition: u16,
+    /// The record's [`RecordRef::counts_as_key`].
+    pub(crate) counts_as_key: bool,
     /// The encoded record. Once durable, it goes into the record cache if the log cache has no room for it.
     pub(crate) record: Rc<[u8]>,
     /// An earlier pending write of the key in the other log instance. It becomes current again if this one fails.
@@ -342,6 +344,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Returns the encoded length of a record, or refuses it as too large.
+    #[inline(always)]
     pub(crate) fn check_length(&self, fields: &RecordFields<'_>) -> Result<usize, Refusal> {
         let max = self.config.limits.record_bytes_max();
         let (key_bytes, value_bytes, entries) = (fields.key.len(), fields.value.len(), fields.context.len());
@@ -403,7 +406,7 @@ impl<D: Disk> Engine<D> {
         let bytes = record.len();
         let view = RecordRef::checked_before(&record);
         let counts = view.counts_as_key();
-        let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
+        let write = PendingWrite { commit, partition: key.partition, counts_as_key: counts, record, earlier: None };
         if let Some(old) = self.pending.table.insert(key.hash, write, bytes) {
             assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
             let earlier = if old.commit.instance == commit.instance { old.earlier } else { Some(Box::new(old)) };
@@ -605,7 +608,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = record.counts_as_key() && !self.flush_all.hides(record.dot().clock);
+            let counts = pending.counts_as_key && !self.flush_all.hides(record.dot().clock);
             let existed = record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
             return KeyPresence { existed, known: true, counts, entry: None };
         }

@@ -238,7 +238,7 @@ impl<'a> RecordFields<'a> {
 /// The exact length of the record that [`encode`] writes: a multiple of 16, at most
 /// [`RECORD_BYTES_MAX`]. Asserts the limits on key, value and context.
 #[must_use]
-#[inline]
+#[inline(always)]
 pub fn encoded_bytes(fields: &RecordFields<'_>) -> usize {
     total_bytes(fields, optional::bytes(fields))
 }
@@ -281,7 +281,9 @@ pub(crate) fn in_memory(fields: &RecordFields<'_>) -> Vec<u8> {
 
 /// As [`encode`], but without the checksum, which must be added before the record leaves memory.
 pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
-    let optional_bytes = optional::bytes(fields);
+    // The padding is within the last 16 bytes; the rest of them is overwritten below.
+    *out.last_chunk_mut().expect("the space is of the record's size") = [0; RECORD_ALIGNMENT];
+    let optional_bytes = encode_behind_header(fields, &mut out[RECORD_HEADER_BYTES..]);
     let total_bytes = total_bytes(fields, optional_bytes);
     assert_eq!(out.len(), total_bytes, "the space is of the record's size");
     let header = RecordHeader {
@@ -299,11 +301,7 @@ pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
         optional_bytes: optional_bytes as u32,
         floor: fields.floor.raw(),
     };
-    // The padding is within the last 16 bytes; the rest of them is overwritten below.
-    out[total_bytes - RECORD_ALIGNMENT..].fill(0);
-    let (head, rest) = out.split_at_mut(RECORD_HEADER_BYTES);
-    head.copy_from_slice(bytemuck::bytes_of(&header));
-    encode_behind_header(fields, optional_bytes, rest);
+    out[..RECORD_HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header));
 }
 
 /// The length of a record's optional fields.
@@ -312,17 +310,18 @@ pub(crate) fn optional_bytes(fields: &RecordFields<'_>) -> usize {
     optional::bytes(fields)
 }
 
-/// Writes the optional fields, which take [`optional_bytes`], the key and the value to the start of `out`.
-#[inline]
-pub(crate) fn encode_behind_header(fields: &RecordFields<'_>, optional_bytes: usize, out: &mut [u8]) {
+/// Writes the optional fields, the key and the value to the start of `out`. Returns the length of the optional fields.
+#[inline(always)]
+pub(crate) fn encode_behind_header(fields: &RecordFields<'_>, out: &mut [u8]) -> usize {
     fields.assert_valid();
-    let (optional, rest) = out.split_at_mut(optional_bytes);
-    if optional_bytes > 0 {
-        optional::encode(fields, optional);
-    }
+    let room = out.len();
+    let rest = optional::encode(fields, out);
+    let optional_bytes = room - rest.len();
+    debug_assert_eq!(optional_bytes, optional::bytes(fields), "the length was predicted");
     let (key, rest) = rest.split_at_mut(fields.key.len());
     key.copy_from_slice(fields.key);
     rest[..fields.value.len()].copy_from_slice(fields.value);
+    optional_bytes
 }
 
 /// The length of the record that begins with `prefix`, from its first 64 bytes. It is within the limits and consistent

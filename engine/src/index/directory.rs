@@ -148,7 +148,7 @@ impl KeyDirectory {
 
     /// Whether a single version is later than all that an entry has seen, and has seen all of that. Its context has this
     /// floor, and the dots that it `covers`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_superseded(
         &self,
         partition: u16,

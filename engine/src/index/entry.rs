@@ -349,7 +349,19 @@ pub const TOMBSTONE_CLASS: u8 = 1;
 #[must_use]
 #[inline]
 pub const fn class_bytes(class: u8) -> usize {
-    let (exponent, mantissa) = (class >> 4, (class & 15) as usize);
-    let units = if exponent == 0 { mantissa } else { (16 + mantissa) << (exponent - 1) };
-    units * SIZE_CLASS_UNIT_BYTES
+    CLASS_BYTES[class as usize] as usize
 }
+
+/// The bytes of each class. Every write needs three of them.
+static CLASS_BYTES: [u32; 1 << CLASS_BITS] = {
+    let mut bytes = [0; 1 << CLASS_BITS];
+    let mut class = 0;
+    while class < bytes.len() {
+        let exponent = class >> 4;
+        let mantissa = class & 15;
+        let units = if exponent == 0 { mantissa } else { (16 + mantissa) << (exponent - 1) };
+        bytes[class] = (units * SIZE_CLASS_UNIT_BYTES) as u32;
+        class += 1;
+    }
+    bytes
+};

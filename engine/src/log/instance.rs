@@ -125,7 +125,7 @@ impl LogInstance {
     }
 
     /// Reserves space for a record of `bytes` whose oldest clock is `clock`. Returns its commit and the space to fill.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn append(&mut self, bytes: usize, clock: Clock, now_us: u64, limits: &Limits) -> (Commit, &mut [u8]) {
         assert!(bytes > 0 && bytes.is_multiple_of(RECORD_ALIGNMENT), "records are aligned");
         // The log's smallest clock determines which tombstones may be purged.

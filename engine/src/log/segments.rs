@@ -174,6 +174,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that now points into `file`.
+    #[inline]
     pub(crate) fn gained(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(
@@ -186,6 +187,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that no longer points into `file`.
+    #[inline]
     pub(crate) fn lost(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(segment.live > 0, "an entry is counted once");

@@ -124,6 +124,7 @@ impl<D: Disk> Engine<D> {
         self.counts.bytes_written += frame_bytes(written.payload_bytes) as u64;
     }
 
+    #[inline(always)]
     fn apply_record(&mut self, record: &RecordRef<'_>, place: Place, commit: Commit, is_in_log_cache: bool) {
         let dot = record.dot();
         if record.kind() == Kind::Mark {
@@ -178,8 +179,8 @@ impl<D: Disk> Engine<D> {
         } else if self.flush_all.pending.is_none() && was_pending && !self.partitions.is_hints(partition) {
             let was_live = old.is_some_and(|old| !old.is_tombstone() && !was_hidden);
             // The removed write may be a later record of this frame, with the same latest dot but other siblings.
-            let last = pending.as_ref().map_or(*record, PendingWrite::view);
-            self.pending.added_keys -= i64::from(last.counts_as_key()) - i64::from(was_live);
+            let counts = pending.as_ref().map_or_else(|| record.counts_as_key(), |last| last.counts_as_key);
+            self.pending.added_keys -= i64::from(counts) - i64::from(was_live);
         }
         // The cache may still hold an older record of the key. Readers compare its dot with the index.
         if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {
@@ -287,7 +288,7 @@ impl<D: Disk> Engine<D> {
         let change = |(hash, write): (u128, &PendingWrite)| {
             let entry = self.keydir.index.get(write.partition, IndexHash::of(hash));
             let record = write.view();
-            let is_value = record.counts_as_key() && !self.flush_all.hides(record.dot().clock);
+            let is_value = write.counts_as_key && !self.flush_all.hides(record.dot().clock);
             i64::from(is_value)
                 - i64::from(
                     entry.is_some_and(|entry| is_live(entry) && !self.keydir.is_hidden(write.partition, entry.hash)),

@@ -294,7 +294,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Admission control for a merge whose incoming value is `newest`. `deletes`: it leaves only tombstones.
-    #[inline]
+    #[inline(always)]
     fn check_merge(
         &mut self,
         key: &Key<'_>,

@@ -88,12 +88,15 @@ fn is_implied(entry: (Actor, Clock), own: (Actor, Clock)) -> bool {
     entry.0 == own.0 && entry.1 <= own.1
 }
 
-/// Writes the optional fields over all of `out`, whose length is [`bytes`] (asserted).
-pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
+/// Writes the optional fields to the start of `out`, and returns the space behind them.
+#[inline(always)]
+pub(super) fn encode<'a>(fields: &RecordFields<'_>, mut out: &'a mut [u8]) -> &'a mut [u8] {
     if fields.expires_at_ms != 0 {
         put_field(&mut out, TAG_EXPIRY, &[fields.expires_at_ms]);
     }
-    put_context(&mut out, fields);
+    if !fields.context.is_empty() {
+        put_context(&mut out, fields);
+    }
     if let Some(made) = fields.value_dot {
         put_field(&mut out, TAG_VALUE_DOT, &[made.clock.raw(), made.actor.raw()]);
     }
@@ -112,7 +115,7 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
         purge_time if purge_time == fields.expires_at_ms => put_field(&mut out, TAG_PURGE_TIME, &[]),
         purge_time => put_field(&mut out, TAG_PURGE_TIME, &[purge_time]),
     }
-    assert!(out.is_empty(), "the fields fill their space");
+    out
 }
 
 /// Writes a field of whole words to the start of `out`, and moves `out` behind it.
