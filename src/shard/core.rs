@@ -308,7 +308,7 @@ impl Core {
     #[inline]
     pub(crate) fn quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
         let cluster = &self.cluster;
-        if *policy == Policy::DEFAULT {
+        if matches!(*policy, Policy::DEFAULT) {
             return consistency.quorum(&cluster.quorums, cluster.view.copies);
         }
         let reachable = self.serves_cut_off(policy).then_some(cluster.reachable);

@@ -175,8 +175,17 @@ impl Consistency {
     }
 
     /// The effective quorum for this configuration, in a ring with `copies` replicas per key.
+    #[inline]
     pub fn quorum(self, config: &QuorumConfig, copies: usize) -> Quorum {
         let copies = u8::try_from(copies).unwrap_or(UNSAID).clamp(1, config.copies);
+        if self.counts != [UNSAID; 5] {
+            return self.overridden_quorum(config, copies);
+        }
+        let [r, w, dw] = [config.read, config.write, config.durable].map(|count| count.min(copies));
+        Quorum { n: copies, r, w, pr: 0, pw: 0, dw }
+    }
+
+    fn overridden_quorum(self, config: &QuorumConfig, copies: u8) -> Quorum {
         let capped = |count: Count, configured: u8| self.said(count).unwrap_or(configured).min(copies);
         // If the configuration has DW equal to W, DW follows an overridden W. Otherwise W only caps it.
         let durable = match self.said(Count::W) {

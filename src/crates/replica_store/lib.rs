@@ -97,7 +97,7 @@ impl<D: Disk> ReplicaStore<D> {
 
     /// Carries out [`annulus_cluster::data_plane::effect::Effect::Store`].
     pub fn store(&mut self, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8], now: Now) {
-        let view = ObjectView::check(object).expect("the protocol stores what it has checked");
+        let view = ObjectView::checked_before(object);
         match self.merge(token, home, key, &view, now) {
             Some(Ok(merge)) => self.go_on(token, merge),
             Some(Err(Refusal::Stall)) if self.waiting.has_room(key.bytes.len() + object.len()) => {

@@ -45,6 +45,8 @@ pub(super) struct DigestReads {
     pub(super) timers: Timers,
     /// The unsent batches, each with its destination node and core.
     open: SmallVec<[(NodeId, u16, Handle); 4]>,
+    /// The replicas of the last read, and the one that it has asked.
+    last_choice: (SmallVec<[NodeId; 3]>, Option<NodeId>),
     /// The number of batched reads that have no `Get`.
     pub(super) reads: usize,
     /// Scratch.
@@ -97,6 +99,7 @@ impl DigestReads {
             all: Slab::new(Kind::DigestBatch, limits.requests_max),
             timers: Timers::new(),
             open: SmallVec::new(),
+            last_choice: Default::default(),
             reads: 0,
             object: Vec::new(),
             targets: Targets::new(),
@@ -118,11 +121,23 @@ impl DigestReads {
             0 | 1 => self.answer_alone(context, command),
             // A digest reply that agrees has no routes fingerprint (rule S23).
             2 if !state.is_moving || command.quorum.pr < 2 => {
-                let peer = first_to_ask(context, owners).ok_or(SlowPath::IsUnusual)?;
+                let peer = self.peer_among(context, owners).ok_or(SlowPath::IsUnusual)?;
                 self.add(context, command, (peer, Begun::new(context, owners, &state)))
             }
             _ => Err(SlowPath::IsUnusual),
         }
+    }
+
+    /// The replica to ask. The reads of an iteration that have the same replicas share that choice.
+    #[inline]
+    fn peer_among(&mut self, context: &EventContext<'_>, replicas: &[NodeId]) -> Option<NodeId> {
+        let (chosen_among, peer) = &mut self.last_choice;
+        let is_same = chosen_among.len() == replicas.len() && replicas.iter().all(|node| chosen_among.contains(node));
+        if self.open.is_empty() || !is_same {
+            *chosen_among = SmallVec::from_slice(replicas);
+            *peer = first_to_ask(context, replicas);
+        }
+        *peer
     }
 
     fn answer_alone(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
