@@ -5,8 +5,10 @@
 //!
 //! On three durable nodes, the handling of disk completions and the end of each event-loop iteration count too, on all
 //! nodes. Ticks and TLS do not. Pings, hedged reads and the sizes of group commits depend on time, so these counts vary more.
+//! There the frames that the nodes send each other are counted too, for 1,000 requests.
 
 use super::process::Scratch;
+use super::scrape::Page;
 use super::{absolute, server, wire};
 use crate::shell;
 use std::collections::BTreeMap;
@@ -20,14 +22,26 @@ const ON_RECEIVED: &str = "annulus::shard::Shard<D>::on_received";
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
 const DEADLINE: Duration = Duration::from_secs(120);
-/// A `#` stands for the key's number, and `VALUE` for 100 bytes.
-const CASES: [&str; 6] = [
-    "SET key:# VALUE",
-    "GET key:#",
-    "INCR counter:#",
-    "HSET hash:# field VALUE",
-    "MGET key:# key:# key:# key:# key:# key:# key:# key:# key:# key:#",
-    "EVAL return(redis.call('INCR',KEYS[1])) 1 counter:#",
+
+/// The name of a count, and its command. A `#` stands for the key's number, and `VALUE` for 100 bytes.
+type Case = (&'static str, &'static str);
+
+const SET: Case = ("SET", "SET key:# VALUE");
+const GET: Case = ("GET", "GET key:#");
+const INCR: Case = ("INCR", "INCR counter:#");
+const HSET: Case = ("HSET", "HSET hash:# field VALUE");
+const MGET: Case = ("MGET", "MGET key:# key:# key:# key:# key:# key:# key:# key:# key:# key:#");
+const EVAL: Case = ("EVAL", "EVAL return(redis.call('INCR',KEYS[1])) 1 counter:#");
+const EVAL_THREE_KEYS: Case = (
+    "EVAL-3-keys",
+    "EVAL redis.call('INCR',KEYS[1]);redis.call('INCR',KEYS[2]);return(redis.call('INCR',KEYS[3])) 3 a:# b:# c:#",
+);
+
+/// The work of a durable node for a request.
+const DURABLE_WORK: &[&str] = &[ON_RECEIVED, "annulus::shard::Shard<D>::on_disk", "annulus::shard::Shard<D>::end_turn"];
+const TICKS: &[&str] = &[
+    "annulus::shard::housekeeping::<impl annulus::shard::Shard<D>>::maybe_tick",
+    "annulus_cluster::shard::Parts::on_tick",
 ];
 
 /// Nodes, and what is counted in them.
@@ -41,31 +55,37 @@ struct Group {
     functions: &'static [&'static str],
     /// Functions that they call, and that do not count.
     left_out: &'static [&'static str],
-    cases: &'static [&'static str],
+    cases: &'static [Case],
     /// A count may exceed its stored value by this factor.
     tolerance: f64,
 }
 
-const GROUPS: [Group; 2] = [
+const GROUPS: [Group; 3] = [
     Group {
         prefix: "",
         nodes: 1,
         flags: "--durability memory",
         functions: &[ON_RECEIVED],
         left_out: &[],
-        cases: &CASES,
+        cases: &[SET, GET, INCR, HSET, MGET, EVAL, EVAL_THREE_KEYS],
         tolerance: 1.02,
+    },
+    Group {
+        prefix: "durable-",
+        nodes: 1,
+        flags: "--durability sync",
+        functions: DURABLE_WORK,
+        left_out: TICKS,
+        cases: &[SET],
+        tolerance: 1.1,
     },
     Group {
         prefix: "3-node-",
         nodes: server::COPIES,
         flags: "--durability sync --deadline 20s --demote-when-slow false --cluster count --found 3",
-        functions: &[ON_RECEIVED, "annulus::shard::Shard<D>::on_disk", "annulus::shard::Shard<D>::end_turn"],
-        left_out: &[
-            "annulus::shard::housekeeping::<impl annulus::shard::Shard<D>>::maybe_tick",
-            "annulus_cluster::shard::Parts::on_tick",
-        ],
-        cases: CASES.split_at(4).0,
+        functions: DURABLE_WORK,
+        left_out: TICKS,
+        cases: &[SET, GET, INCR, HSET, EVAL_THREE_KEYS],
         tolerance: 1.1,
     },
 ];
@@ -100,7 +120,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         for (name, count) in count(&program, group)? {
             let ratio = stored.get(&*name).map(|stored| count as f64 / *stored as f64);
             let beside = ratio.map_or("no stored value".into(), |ratio| format!("{ratio:.3} of the stored value"));
-            println!("{name:12}{count:>7} instructions, {beside}");
+            println!("{name:26}{count:>8}, {beside}");
             dearer.extend(ratio.is_none_or(|ratio| ratio > group.tolerance).then(|| name.clone()));
             counts.insert(name, count);
         }
@@ -118,7 +138,8 @@ fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
-    valgrind.args(format!("serve --cores 1 --http off --listen 127.0.0.1:{port} {}", group.flags).split(' '));
+    valgrind.args(format!("serve --cores 1 --listen 127.0.0.1:{port} {}", group.flags).split(' '));
+    valgrind.args(["--http", &format!("127.0.0.1:{}", port + server::METRICS_OFFSET)]);
     valgrind.arg("--data").arg(profile.with_extension("data"));
     if group.nodes > 1 {
         let secret = profile.with_extension("secret");
@@ -150,14 +171,16 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
     let ids: Vec<String> = nodes.iter().map(|node| node.id().to_string()).collect();
     let control = |option| shell::output(shell::command("callgrind_control", &[option]).args(&ids));
     let (mut counts, mut unseen) = (Vec::new(), group.functions.to_vec());
-    for (dump, case) in (1..).zip(group.cases) {
+    for (dump, (name, case)) in (1..).zip(group.cases) {
         let send = |port| send(port, case).map_err(|error| format!("{case}: {error}"));
         // These passes create the keys, and give them a version from every node.
         ports.iter().try_for_each(|port| send(*port))?;
         control("--zero")?;
+        let frames_before = frames_sent(&ports)?;
         send(ports[0])?;
+        let frames = frames_sent(&ports)? - frames_before;
         control("--dump")?;
-        let name = format!("{}{}", group.prefix, case.split(' ').next().unwrap_or(case));
+        let name = format!("{}{name}", group.prefix);
         let mut total = 0;
         for (node, profile) in profiles.iter().enumerate() {
             let kept = target.join(format!("callgrind.{name}.{node}"));
@@ -170,12 +193,20 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
         if total == 0 {
             return Err("nothing was counted: has the program no Shard::on_received?".into());
         }
-        counts.push((name, total / KEYS as u64));
+        counts.push((name.clone(), total / KEYS as u64));
+        if group.nodes > 1 {
+            counts.push((format!("{name}-frames"), frames * 1000 / KEYS as u64));
+        }
     }
     if !unseen.is_empty() {
         return Err(format!("not counted, perhaps renamed or inlined: {}", unseen.join(", ")));
     }
     nodes.iter_mut().try_for_each(Process::check_alive).map(|()| counts)
+}
+
+/// The frames that all nodes have sent so far.
+fn frames_sent(ports: &[u16]) -> Result<u64, String> {
+    ports.iter().map(|port| Page::of(port + server::METRICS_OFFSET, DEADLINE)?.count("link_frames_sent")).sum()
 }
 
 /// Sends a case once for each key, and awaits each pipeline's replies.
