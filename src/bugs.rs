@@ -41,6 +41,8 @@ pub(crate) const LOST_REPLICAS_STILL_COUNT: Bug = Bug::new("lost-replicas-still-
 pub(crate) const LOSS_GOES_UNNOTICED: Bug = Bug::new("loss-goes-unnoticed");
 /// The record of a loss is only in memory, so a restart of all nodes erases it.
 pub(crate) const LOSS_IS_NOT_STORED: Bug = Bug::new("loss-is-not-stored");
+/// A command that changes nothing is answered from this node's copy alone.
+pub(crate) const STALE_COPY_ANSWERS: Bug = Bug::new("stale-copy-answers");
 
 const ALL: &[Bug] = &[
     READY_BEFORE_CAUGHT_UP,
@@ -57,6 +59,7 @@ const ALL: &[Bug] = &[
     WATCHED_KEYS_VOTE_TOGETHER,
     PLAIN_MULTI_RUNS_PER_KEY,
     MULTI_WITH_MESSAGE_TEARS,
+    STALE_COPY_ANSWERS,
 ];
 
 /// The bugs of this crate, and of the crates below it.

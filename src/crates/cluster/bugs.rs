@@ -44,6 +44,35 @@ pub(crate) const FAST_PATH_IGNORES_ROUTES: Bug = Bug::new("fast-path-ignores-rou
 /// A write on the fast path waits for a lost copy for ever.
 pub(crate) const FAST_PATH_NEVER_LATE: Bug = Bug::new("fast-path-never-late");
 
+/// An acceptor takes a conditional accept although it has another version.
+pub(crate) const BASE_NOT_CHECKED: Bug = Bug::new("base-not-checked");
+/// An acceptor takes a conditional accept whose ballot is not above its promise.
+pub(crate) const CONDITIONAL_BALLOT_NOT_ABOVE_PROMISE: Bug = Bug::new("conditional-ballot-not-above-promise");
+/// A conditional accept goes ahead although a restart would lose the promise of its ballot.
+pub(crate) const CONDITIONAL_BALLOT_NOT_KEPT: Bug = Bug::new("conditional-ballot-not-kept");
+/// An acceptor takes a conditional accept between the two phases of a classic round.
+pub(crate) const CONDITIONAL_PREEMPTS_ROUND: Bug = Bug::new("conditional-preempts-round");
+/// A node sends conditional accepts although the other replicas have fallen silent.
+pub(crate) const CONDITIONAL_TO_SILENT_REPLICAS: Bug = Bug::new("conditional-to-silent-replicas");
+/// A node sends conditional accepts although two replicas are no majority.
+pub(crate) const CONDITIONAL_WITHOUT_MAJORITY: Bug = Bug::new("conditional-without-majority");
+/// The proposer of a conditional accept gives other rounds its promise meanwhile.
+pub(crate) const PROPOSER_DOES_NOT_HOLD: Bug = Bug::new("proposer-does-not-hold");
+/// The proposer of a conditional accept stores its copy before any replica has accepted it.
+pub(crate) const PROPOSER_STORES_AT_ONCE: Bug = Bug::new("proposer-stores-at-once");
+/// The proposer of a conditional accept counts its own copy although it has promised a higher ballot.
+pub(crate) const OWN_ACCEPT_UNCHECKED: Bug = Bug::new("own-accept-unchecked");
+/// The proposer of a conditional accept does not notice a plain write that arrives before the first yes.
+pub(crate) const OWN_ACCEPT_MISSES_SET: Bug = Bug::new("own-accept-misses-set");
+/// A command runs again although a replica may have stored its conditional accept.
+pub(crate) const UNCERTAIN_PROPOSAL_REPEATED: Bug = Bug::new("uncertain-proposal-repeated");
+/// A round begins in the event in which its node has accepted a write, and so does not see it.
+pub(crate) const PREPARE_MISSES_OWN_ACCEPT: Bug = Bug::new("prepare-misses-own-accept");
+/// A partial replica takes a conditional accept.
+pub(crate) const PARTIAL_REPLICA_SAYS_YES: Bug = Bug::new("partial-replica-says-yes");
+/// A conditional accept replaces a plain value that is not on the disk yet.
+pub(crate) const UNSYNCED_BASE_COUNTS: Bug = Bug::new("unsynced-base-counts");
+
 /// The bugs that this crate declares. The variants of `Mutation` are not among them.
 pub const DELIBERATE_BUGS: &[Bug] = &[
     CREATED_VALUE_HIDES_SET,
@@ -63,4 +92,18 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     MESSAGE_OVERTAKES_BATCH,
     FAST_PATH_IGNORES_ROUTES,
     FAST_PATH_NEVER_LATE,
+    BASE_NOT_CHECKED,
+    CONDITIONAL_BALLOT_NOT_ABOVE_PROMISE,
+    CONDITIONAL_BALLOT_NOT_KEPT,
+    CONDITIONAL_PREEMPTS_ROUND,
+    CONDITIONAL_TO_SILENT_REPLICAS,
+    CONDITIONAL_WITHOUT_MAJORITY,
+    PROPOSER_DOES_NOT_HOLD,
+    PROPOSER_STORES_AT_ONCE,
+    OWN_ACCEPT_UNCHECKED,
+    OWN_ACCEPT_MISSES_SET,
+    UNCERTAIN_PROPOSAL_REPEATED,
+    PREPARE_MISSES_OWN_ACCEPT,
+    PARTIAL_REPLICA_SAYS_YES,
+    UNSYNCED_BASE_COUNTS,
 ];

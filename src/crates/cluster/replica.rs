@@ -8,6 +8,7 @@
 //! Invariant: this node stores a hint only if its acknowledgement will count, and acknowledges it only once it is
 //! stored.
 
+pub(crate) mod admission;
 pub(crate) mod hinted_handoff;
 pub(crate) mod revival;
 pub(crate) mod writes;
@@ -27,11 +28,12 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{DigestReplies, DigestReply, DigestRequest, DigestRequests, Header, Message, Refusal};
 use crate::data_plane::versions::{Versions, VersionsView};
-use crate::gc::purged_versions::{Left, without_purged};
+use crate::gc::purged_versions::Left;
 use crate::paxos::acceptor::{is_acceptor, promise};
+use crate::paxos::conditional::{self, Base};
 use crate::paxos::drain::Drain;
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
-use crate::replica::revival::{has_rewrite, without_revived};
+use crate::replica::admission::{admit, newest_beside};
 use crate::replica::writes::{WriteRequest, WriteRequests};
 
 /// How a coordinator asks for an object to be stored.
@@ -43,6 +45,8 @@ pub(crate) struct WriteMode {
     pub(crate) mark: Fingerprint,
     /// As a Paxos accept, which is refused if a higher ballot was promised.
     pub(crate) is_claimed: bool,
+    /// As a conditional accept, which is refused unless this is the key's only version.
+    pub(crate) base: Option<Base>,
     /// With an acknowledgement before the commit.
     pub(crate) is_early: bool,
     /// Even if this node is full.
@@ -76,7 +80,6 @@ pub(crate) struct Replica {
     reads: Slab<ObjectRead>,
     unsent_promises: Vec<UnsentPromise>,
     held: LocalVersions,
-    stored: Versions,
     encoded: Vec<u8>,
     digest_replies: Vec<u8>,
 }
@@ -88,7 +91,6 @@ impl Replica {
             reads: Slab::new(Kind::Replica, operations_max),
             unsent_promises: Vec::new(),
             held: LocalVersions::default(),
-            stored: Versions::default(),
             encoded: Vec::new(),
             digest_replies: Vec::new(),
         }
@@ -128,20 +130,24 @@ impl Replica {
         key: &Key<'_>,
         object: &[u8],
     ) {
-        let WriteMode { target, mark, is_claimed, .. } = mode;
+        let WriteMode { target, mark, is_claimed, base, .. } = mode;
         // Rounds that go on without this node's promise must not prolong its drain.
         let is_awaited = is_claimed
             && (!context.common.drain.includes(key.partition) || context.common.acceptor.awaits_accept(key.hash));
-        if is_claimed && !is_promised(context, mark, key, object) && !mutated(Mutation::PromisedWriteTaken) {
+        let is_accepted = match base {
+            Some(base) => conditional::accept(context, (request.from(), mark), key, base, object),
+            None => !is_claimed || is_promised(context, mark, key, object) || mutated(Mutation::PromisedWriteTaken),
+        };
+        if !is_accepted {
             return request.refuse(key.partition, mark, Refusal::Promised);
         }
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
             Some(_) => Left::Object(object),
-            None => self.admit(context, key, object, &mut rest),
+            None => admit(context, key, object, &mut rest),
         };
         let is_checked = target.is_none() && context.routes.reports_conflicts_to(request.from());
-        let mut beside = if is_checked { self.newest_beside(context, key, object) } else { None };
+        let mut beside = if is_checked && base.is_none() { newest_beside(context, key, object) } else { None };
         if is_checked
             && !is_claimed
             && let Some(promised) = newer_promise(context, key, object)
@@ -153,65 +159,11 @@ impl Replica {
         self.encoded = rest;
     }
 
-    /// The part of an object that this node stores as a replica. `rest` is scratch.
-    fn admit<'a>(
-        &mut self,
-        context: &mut EventContext<'_>,
-        key: &Key<'_>,
-        object: &'a [u8],
-        rest: &'a mut Vec<u8>,
-    ) -> Left<'a> {
-        let Some(merged) = self.merge_without_revived(context, key, object) else {
-            return without_purged(&*context.store, key, object, rest);
-        };
-        let (Left::Object(left) | Left::Others(left)) = without_purged(&*context.store, key, &merged, rest);
-        *rest = left.to_vec();
-        Left::Object(rest)
-    }
-
-    /// The object to store where a rewrite meets the tombstone of its value, whichever of the two is here (rule S17).
-    fn merge_without_revived(
-        &mut self,
-        context: &mut EventContext<'_>,
-        key: &Key<'_>,
-        object: &[u8],
-    ) -> Option<Vec<u8>> {
-        if object.is_empty() || !context.routes.supports(Feature::ConflictRules) {
-            return None;
-        }
-        let (home, view) = (Home::Owned(key.partition), ObjectView::checked_before(object));
-        if has_rewrite(object) {
-            context.store.versions(home, key, &mut self.stored);
-            return without_revived(object, &self.stored);
-        }
-        if view.siblings().any(|sibling| sibling.value.is_some()) {
-            return None;
-        }
-        self.newest_beside(context, key, object)?;
-        let mut own = Vec::new();
-        if !context.store.object_at_once(home, key, &mut own) || !has_rewrite(&own) {
-            return None;
-        }
-        self.stored.copy_from_object(view);
-        without_revived(&own, &self.stored)
-    }
-
-    /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
-    /// write must get a later timestamp than theirs (rule S16).
-    fn newest_beside(&mut self, context: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
-        let seen = ObjectView::checked_before(object).context();
-        if context.store.is_covered_by(key, seen) {
-            return None;
-        }
-        context.store.versions(Home::Owned(key.partition), key, &mut self.stored);
-        self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !seen.covers(*dot))
-    }
-
     fn keep(
         &mut self,
         context: &mut EventContext<'_>,
         request: &mut WriteRequest,
-        WriteMode { target, mark, is_claimed, is_early, is_admitted }: WriteMode,
+        WriteMode { target, mark, is_claimed, is_early, is_admitted, .. }: WriteMode,
         beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
@@ -274,7 +226,7 @@ impl Replica {
     /// Stores a repair from another node. No reply is sent.
     pub(crate) fn on_repair(&mut self, context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
-        let (Left::Object(object) | Left::Others(object)) = self.admit(context, key, object, &mut rest);
+        let (Left::Object(object) | Left::Others(object)) = admit(context, key, object, &mut rest);
         if context.takes(key.partition) && !object.is_empty() {
             let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
             let object_span = context.effects.write(|out| out.extend_from_slice(object));
@@ -461,8 +413,10 @@ fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Heade
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
 fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
-    is_acceptor(context, key.partition, mark)
-        && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok()
+    let is_promised = is_acceptor(context, key.partition, mark)
+        && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok();
+    conditional::note_contention(context, key.hash);
+    is_promised
 }
 
 /// The dot of a Paxos write that may still arrive, and that would hide a plain write which its round has not read (rule S25).

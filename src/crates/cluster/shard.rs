@@ -6,6 +6,7 @@
 //! Invariant: all state is bounded. Beyond its limits the shard refuses requests; it never drops an acknowledged write.
 
 mod carts;
+mod conditional;
 mod forwarded;
 mod locks;
 mod messages;
@@ -46,7 +47,7 @@ use crate::data_plane::suspicion::Suspicion;
 use crate::gc::clocks::MemberClocks;
 use crate::gc::eviction::HorizonAnnouncer;
 use crate::gc::horizon::Horizons;
-use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
+use crate::paxos::acceptor::{Acceptor, promises_needed};
 use crate::paxos::drain::{self, Drain};
 use crate::paxos::lease::Leases;
 use crate::placement::route::Routes;
@@ -120,6 +121,7 @@ impl Shard {
             drain: Drain::default(),
             large_reads: LargeReads::new(),
             write_batches: WriteBatches::new(&limits),
+            just_stored: Vec::new(),
             contentions: Default::default(),
             awaits_clocks: false,
             client_requests_max: client_share(limits.requests_max),
@@ -171,6 +173,7 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let before = effects.list().len();
+        self.common.just_stored.clear();
         let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
         // Queued commands continue after this event, which may report that an earlier write was not stored.
         let mut lines = self.parts.requests.lines();
@@ -342,12 +345,6 @@ impl Shard {
         self.common.write_batches.has_open() || self.parts.requests.has_open_digest_batches()
     }
 
-    /// Lets at most so many writes share a message.
-    #[cfg(feature = "testing")]
-    pub fn limit_write_batches(&mut self, entries_max: usize) {
-        self.common.write_batches.entries_max = entries_max.clamp(1, crate::data_plane::message::BATCH_ENTRIES_MAX);
-    }
-
     /// The number of anti-entropy exchanges in flight that this core started.
     #[must_use]
     pub fn exchanges_in_flight(&self) -> usize {
@@ -458,9 +455,7 @@ impl Parts {
 
     fn on_accept(&mut self, context: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         assert!(command.write.context.is_some(), "a client writes what it has read");
-        let quorum @ Quorum { n, w, pw, .. } =
-            context.shrink_write(&command.write.key, command.quorum, command.options);
-        let quorum = Quorum { pw: majority_of(n).max(w).max(pw), ..quorum };
+        let quorum = context.shrink_write(&command.write.key, command.quorum, command.options).of_accept();
         self.requests.on_accept(context, requester, &PutCommand { quorum, ..*command });
     }
 

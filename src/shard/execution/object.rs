@@ -159,6 +159,10 @@ impl<'a> ReadObject<'a> {
         self.view.into_iter().flat_map(ObjectView::siblings)
     }
 
+    pub(super) fn only_sibling(&self) -> Option<SiblingRef<'a>> {
+        self.view?.only_sibling()
+    }
+
     /// The sibling that holds the key's value.
     pub(super) fn shown(&self) -> Option<SiblingRef<'a>> {
         self.shown

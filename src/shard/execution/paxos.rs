@@ -6,6 +6,8 @@
 //!            ▲────────────── a higher ballot came first, and nothing was sent ──────────┘
 //! ```
 //!
+//! The first attempt of a batch usually skips the prepare phase: see `own_copy`.
+//!
 //! A core runs one round for a key at a time. The commands that wait when it begins share it, so a hot counter pays for
 //! one round per batch. A command that arrives later waits for the next round: the read of this one may miss a write
 //! that was acknowledged before that command began.
@@ -17,6 +19,7 @@
 
 mod accept;
 mod failures;
+mod own_copy;
 mod preparation;
 
 use std::collections::VecDeque;
@@ -35,6 +38,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
 use annulus_object::{Context, Dot, Fullness, Write};
 
+use self::own_copy::OwnCopy;
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
@@ -79,6 +83,8 @@ pub(super) struct Round {
     pub(super) mode: CommitMode,
     /// The request that has prepared its ballot, in the mode `Paxos`.
     pub(super) prepare: Option<ClientToken>,
+    /// What it has run on, if it has no prepare phase.
+    own_copy: Option<OwnCopy>,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
@@ -132,6 +138,7 @@ impl Round {
             tasks,
             mode,
             prepare: None,
+            own_copy: None,
             has_applied: false,
             own: None,
             tells_old_version: false,
@@ -347,7 +354,11 @@ impl<D: Disk> Execution<D> {
             CommitMode::Paxos => deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
             _ => core.now_us() + core.timeout_us(),
         };
-        let tasks = take_batch(&mut queue.waiting, mode);
+        let mut tasks = take_batch(&mut queue.waiting, mode);
+        if mode == CommitMode::Paxos && has_majority && queue.tries == 1 {
+            let Err(unsent) = self.try_on_own_copy(core, answers, hash, tasks) else { return };
+            tasks = unsent;
+        }
         self.read_round(core, Round::new(hash, tasks, mode), deadline_us);
     }
 

@@ -17,11 +17,11 @@ use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
-use annulus_cluster::data_plane::event::{Event, Key, Now};
+use annulus_cluster::data_plane::event::{Event, Key, Now, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
-use annulus_object::{Actor, Fullness, ObjectView};
+use annulus_object::{Actor, Dot, Fullness, ObjectView};
 use annulus_replica_store::{Ended, LoadedBytes};
 
 use super::suspects::SuspectReporter;
@@ -84,6 +84,8 @@ pub(super) struct Replication {
     /// The second effect buffer, kept for reuse.
     spare: Effects,
     loaded: LoadedBytes,
+    /// The buffer of [`Execution::read_if_free`].
+    own_copy: Vec<u8>,
     last_tick_us: u64,
     suspects: SuspectReporter,
 }
@@ -97,6 +99,7 @@ impl Replication {
             carried: 0,
             spare: Effects::default(),
             loaded: LoadedBytes::default(),
+            own_copy: Vec::new(),
             last_tick_us: 0,
             suspects: SuspectReporter::default(),
         }
@@ -115,6 +118,11 @@ impl Replication {
     /// The fullness of the quorum that has answered a prepare.
     pub(super) fn fullness_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Fullness> {
         self.shard.fullness_of_round(prepare, hash)
+    }
+
+    /// Takes back the result of [`Execution::read_if_free`].
+    pub(super) fn reuse_buffer(&mut self, own_copy: Vec<u8>) {
+        self.own_copy = own_copy;
     }
 
     /// Whether the protocol takes a new command.
@@ -178,6 +186,34 @@ impl<D: Disk> Execution<D> {
         }
         shard.handle_with(now, event, options, &mut self.store, &*core.cluster.view.routes, effects);
         if core.tracer.is_recording() {
+            core.tracer.on_effects(effects, *carried, core.precise_ns() / 1000);
+        }
+        self.carry_out_stores(now);
+    }
+
+    /// This node's object of a key, if a command may run on it without a prepare phase.
+    #[inline]
+    pub(super) fn read_if_free(&mut self, core: &Core, key: &Key<'_>, quorum: Quorum) -> Option<Vec<u8>> {
+        let Replication { shard, own_copy, .. } = &mut self.replication;
+        own_copy.clear();
+        let routes = &*core.cluster.view.routes;
+        let is_free = shard.read_if_free(core.protocol_now(), key, quorum, &mut self.store, routes, own_copy);
+        is_free.then(|| std::mem::take(own_copy))
+    }
+
+    /// Sends the write of a command that has run on such an object, whose version was `base`.
+    pub(super) fn accept_if_unchanged(
+        &mut self,
+        core: &Core,
+        put: &Put<'_>,
+        base: Option<Dot>,
+        options: RequestOptions,
+    ) {
+        let now = core.protocol_now();
+        let Replication { shard, effects, carried, .. } = &mut self.replication;
+        shard.accept_if_unchanged(now, (put, base), options, &mut self.store, &*core.cluster.view.routes, effects);
+        if core.tracer.is_recording() {
+            core.tracer.on_event(&Event::ClaimedPut { claim: put.client, put: *put }, core.precise_ns() / 1000);
             core.tracer.on_effects(effects, *carried, core.precise_ns() / 1000);
         }
         self.carry_out_stores(now);

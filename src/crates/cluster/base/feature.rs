@@ -69,6 +69,8 @@ pub enum Feature {
     PromiseReports,
     /// The copies of several writes share a message and its acknowledgement.
     WriteBatches,
+    /// A Paxos write may name the version that it has read, and skip the prepare phase.
+    ConditionalAccepts,
 }
 
 impl Feature {
@@ -98,7 +100,11 @@ impl Feature {
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,
-            Self::NumberedSettings | Self::RetainedValues | Self::PromiseReports | Self::WriteBatches => 11,
+            Self::NumberedSettings
+            | Self::RetainedValues
+            | Self::PromiseReports
+            | Self::WriteBatches
+            | Self::ConditionalAccepts => 11,
         }
     }
 }

@@ -47,7 +47,7 @@ use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{BatchEntry, Message, WRITE_KEY_AT, declared_bytes};
+use crate::data_plane::message::{BatchEntry, EntryKind, Message, WRITE_KEY_AT, declared_bytes};
 use crate::data_plane::quorum::{Keeping, Verdict, WriteTally};
 use crate::paxos::acceptor::acceptor_positions;
 use crate::replica::is_young;
@@ -149,11 +149,11 @@ impl Copies {
         is_enough && (quorum.pw == 0 || is_strict())
     }
 
-    /// Sends the object, already composed in `object`, to all replicas.
-    pub(crate) fn start(
+    /// Begins the copies of the object that is composed in `object`. Nothing is sent yet.
+    #[inline]
+    pub(crate) fn begin(
         &mut self,
-        context: &mut EventContext<'_>,
-        id: Handle,
+        context: &EventContext<'_>,
         key: &Key<'_>,
         (quorum, deadline_us): (Quorum, u64),
         kind: WriteKind,
@@ -179,18 +179,34 @@ impl Copies {
         }
         self.admitted_fullness = context.admitted_fullness(key.partition, quorum);
         assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
-        (self.own_hints, self.open_hints, self.is_own_open) = (0, 0, true);
+        self.own_hints = 0;
+    }
+
+    /// Sends the object to all replicas.
+    #[inline]
+    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if self.may_take_fast_path(context) {
-            self.start_fast_path(context, id);
-            self.tell_successors(context, key);
+            self.begin_fast_path();
+            self.store_own_copy(context, id, None);
+            self.batch_copies(context, id, self.other_slots(context.common.node));
+            self.tell_successors(context);
         } else {
-            self.start_general_path(context, id, key);
+            self.start_general_path(context, id);
         }
     }
 
+    pub(crate) fn key(&self) -> Key<'_> {
+        Key { bytes: &self.key, partition: self.partition, hash: self.hash }
+    }
+
+    pub(crate) fn started_us(&self) -> u64 {
+        self.started_us
+    }
+
     #[inline(never)]
-    fn start_general_path(&mut self, context: &mut EventContext<'_>, id: Handle, key: &Key<'_>) {
+    fn start_general_path(&mut self, context: &mut EventContext<'_>, id: Handle) {
         self.fast_path = None;
+        self.is_own_open = true;
         self.due_us.clear();
         let due_us = context.now.steady_us + context.common.limits.reroute_after_us + carrying_us(self.object.len());
         self.due_us.resize(self.owners.len(), due_us);
@@ -215,7 +231,7 @@ impl Copies {
                 self.send_to_replica(context, id, owner, &message);
             }
         }
-        self.tell_successors(context, key);
+        self.tell_successors(context);
         if !self.tally.was_asked(context.common.node) {
             self.stand_in_itself(context, id, &message);
         }
@@ -249,12 +265,9 @@ impl Copies {
 
     #[inline]
     fn batched_copy(&self, context: &EventContext<'_>, put: Handle) -> BatchedCopy<'_> {
-        let entry = BatchEntry {
-            key: Key { bytes: &self.key, partition: self.partition, hash: self.hash },
-            mark: context.routes.standing(self.partition).mark,
-            is_accept: self.is_claimed,
-            object: &self.object,
-        };
+        let kind = if self.is_claimed { EntryKind::Accept } else { EntryKind::Plain };
+        let mark = context.routes.standing(self.partition).mark;
+        let entry = BatchEntry { key: self.key(), mark, kind, object: &self.object };
         BatchedCopy { put, entry, is_early: self.is_early, is_overwrite: self.is_overwrite }
     }
 
@@ -303,12 +316,12 @@ impl Copies {
     }
 
     /// Sends the object to the target replicas that may serve next.
-    fn tell_successors(&self, context: &mut EventContext<'_>, key: &Key<'_>) {
+    fn tell_successors(&self, context: &mut EventContext<'_>) {
         let successors = context.routes.successors(self.partition);
         if successors.is_empty() {
             return;
         }
-        let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
+        let repair = Message::Repair { hash: self.hash, key: &self.key, object: &self.object };
         let message = context.write_message(self.partition, RequestId::NONE, &repair);
         for &holder in successors {
             if holder != context.common.node && context.routes.is_up(holder) {

@@ -8,17 +8,21 @@
 //!                      └─▶ waiting for an actor (rule S1) ─┘
 //! ```
 //!
+//! A conditional accept is `proposing` before it is `copying`: see `proposal`. If all replicas refuse it, it counts as unsent.
+//!
 //! A plain write goes straight to `copying`. No dot is assigned before that phase, and nothing is requested from the
 //! store twice. The lookup at that point includes every write that was executed meanwhile (rule S2).
 //!
 //! Invariant: the client gets one reply. `NoReplicas` and all other refusals are possible only while nothing was sent;
 //! from the first copy on, the reply is `Written` or `InDoubt` (rule S14).
 
+mod proposal;
 mod suspects;
 
 use annulus_object::{Context, Dot, Object, ObjectView};
 use smallvec::SmallVec;
 
+use self::proposal::Proposal;
 use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
@@ -57,6 +61,8 @@ pub(crate) enum Phase {
     Loading,
     /// Waiting until this node may assign a dot, or until enough nodes respond.
     Waiting,
+    /// The write was sent as a conditional accept, and no replica has taken it yet.
+    Proposing,
     /// The write has its dot and was sent.
     Copying,
 }
@@ -130,6 +136,7 @@ pub(crate) struct Put {
     pub(crate) is_counted: bool,
     /// The Paxos ballot, if this write is an accept.
     pub(crate) grant: Option<Grant>,
+    proposal: Proposal,
 }
 
 /// Why a write waits.
@@ -159,6 +166,7 @@ impl Put {
         (self.retry_us, self.grant) = (NODES_RETRY_US, None);
         (self.is_blind, self.has_value) = (command.write.context.is_none(), command.write.wanted.value.is_some());
         self.beside = None;
+        self.proposal = Proposal::default();
         context.common.counters.puts += 1;
     }
 
@@ -188,7 +196,12 @@ impl Put {
     /// Whether the write has been sent, and nothing unusual has happened to it. It needs no timer before `wake_us` is near.
     #[inline]
     pub(crate) fn is_on_fast_path(&self) -> bool {
-        self.phase == Phase::Copying && self.copies.is_on_fast_path()
+        matches!(self.phase, Phase::Proposing | Phase::Copying) && self.copies.is_on_fast_path()
+    }
+
+    /// The key of a conditional accept that this node has not stored yet.
+    pub(crate) fn proposed_key(&self) -> Option<&[u8]> {
+        (self.phase == Phase::Proposing).then_some(&self.copies.key)
     }
 
     fn kind(&self) -> WriteKind {
@@ -253,7 +266,9 @@ impl Put {
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
         // A reply that does not cover the write is a late one from a delete's gathering phase.
-        if self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot)) {
+        if self.phase == Phase::Copying
+            && self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot))
+        {
             self.copies.on_serving(from);
             return self.settle(context, id);
         }
@@ -286,26 +301,8 @@ impl Put {
             return;
         }
         self.quorum = context.current_quorum(self.quorum);
-        if self.grant.is_some() {
-            self.quorum.pw = quorum_size(context.routes, self.partition, self.quorum.n, self.quorum.pw);
-        }
-        let shrunk = || {
-            context.shrunk(
-                &fresh.map_or_else(|| self.saved.borrowed().key, |write| write.key),
-                self.quorum,
-                self.options,
-            )
-        };
-        if !Copies::is_possible(context, self.partition, self.quorum)
-            && !Copies::is_possible(context, self.partition, shrunk())
-        {
-            self.await_nodes(context, fresh);
-            return;
-        }
-        if let Some(grant) = self.grant
-            && !grant.holds(context, (self.partition, self.hash), (self.quorum.n, self.quorum.pw))
-        {
-            self.refuse(context, Failure::NotCoordinating);
+        // A conditional accept has just been promised, and needs all replicas anyway.
+        if self.grant.is_none_or(|grant| grant.base.is_none()) && !self.has_nodes(context, fresh) {
             return;
         }
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
@@ -332,8 +329,12 @@ impl Put {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
-                self.copies.start(context, id, &write.key, (self.quorum, self.deadline_us), self.kind());
+                self.copies.begin(context, &write.key, (self.quorum, self.deadline_us), self.kind());
                 self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
+                if let Some(base) = grant.and_then(|grant| grant.base) {
+                    return self.propose(context, id, base);
+                }
+                self.copies.start(context, id);
                 if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
                     grant.tell_queue(
                         context,
@@ -363,6 +364,31 @@ impl Put {
                 }
             }
         }
+    }
+
+    /// Whether the write's quorum is up, and its promises hold. If not, the write waits or is refused.
+    #[inline]
+    fn has_nodes(&mut self, context: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) -> bool {
+        if self.grant.is_some() {
+            self.quorum.pw = quorum_size(context.routes, self.partition, self.quorum.n, self.quorum.pw);
+        }
+        let shrunk = || {
+            let key = fresh.map_or_else(|| self.saved.borrowed().key, |write| write.key);
+            context.shrunk(&key, self.quorum, self.options)
+        };
+        if !Copies::is_possible(context, self.partition, self.quorum)
+            && !Copies::is_possible(context, self.partition, shrunk())
+        {
+            self.await_nodes(context, fresh);
+            return false;
+        }
+        if let Some(grant) = self.grant
+            && !grant.holds(context, (self.partition, self.hash), (self.quorum.n, self.quorum.pw))
+        {
+            self.refuse(context, Failure::NotCoordinating);
+            return false;
+        }
+        true
     }
 
     /// Waits for more nodes to respond. A client that retries on an error may get its write executed twice, so this
@@ -434,6 +460,9 @@ impl Put {
         from: (NodeId, Fingerprint),
         outcome: WriteOutcome,
     ) {
+        if self.awaits_condition() && self.on_condition_answered(context, id, from.0, outcome) {
+            return;
+        }
         if self.phase != Phase::Copying {
             context.common.counters.late_replies += 1;
             return;
@@ -473,9 +502,18 @@ impl Put {
     pub(crate) fn on_unreachable(&mut self, context: &EventContext<'_>, node: NodeId, is_up: bool) -> bool {
         match self.phase {
             Phase::Gathering => self.gathered.answer(node, Knowing::Failed, true),
+            Phase::Proposing => self.on_proposal_lost(node, is_up),
             Phase::Copying => self.copies.on_unreachable(context, node, is_up),
             _ => false,
         }
+    }
+
+    /// A message to a live node was not sent. Returns true if the write's timer should fire now: a copy is resent later.
+    pub(crate) fn on_unsent(&mut self, context: &EventContext<'_>, node: NodeId) -> bool {
+        if self.phase == Phase::Proposing {
+            return self.on_proposal_unsent(node);
+        }
+        self.on_unreachable(context, node, true) && self.phase == Phase::Gathering
     }
 
     /// Whether the write waits for more nodes to respond.
@@ -516,6 +554,7 @@ impl Put {
             // A plain delete reads the versions again: this node may have handed off the partition since.
             Phase::Waiting => self.start(context, id, None),
             Phase::Queued | Phase::Loading => {}
+            Phase::Proposing => self.on_proposal_time(context, id),
             Phase::Copying => {
                 self.copies.leave_fast_path(context);
                 if !is_over {
@@ -627,6 +666,7 @@ impl Put {
         assert!(failure != Failure::InDoubt, "nothing was sent");
         if let Some(grant) = self.grant {
             grant.tell_queue(context, self.partition, &Message::Release { hash: self.hash });
+            self.end_hold(context);
         }
         self.is_answered = true;
         self.phase = Phase::Done;

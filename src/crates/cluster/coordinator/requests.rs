@@ -349,9 +349,15 @@ impl Requests {
     ) {
         match self.puts.get(id) {
             Some(put) => {
+                let was_proposing = put.phase == PutPhase::Proposing;
                 put.on_outcome(context, id, from, outcome);
+                let hash = put.hash;
+                let has_ended_hold = was_proposing && put.phase != PutPhase::Proposing;
                 if !put.is_on_fast_path() {
                     self.after_put(context, id);
+                }
+                if has_ended_hold {
+                    self.on_hold_ended(hash);
                 }
             }
             None => context.common.counters.late_replies += 1,
@@ -450,8 +456,7 @@ impl Requests {
     pub(crate) fn on_unsent(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId) {
         match id.kind {
             Kind::Put => {
-                let is_due = |put: &mut Put| put.on_unreachable(context, node, true) && put.phase != PutPhase::Copying;
-                if self.puts.get(id).is_some_and(is_due) {
+                if self.puts.get(id).is_some_and(|put| put.on_unsent(context, node)) {
                     self.put_timers.set(id.slot(), 0);
                 }
             }

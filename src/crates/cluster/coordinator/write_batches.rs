@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A batch is sealed at the end of the iteration, when it is full, or before another message about one of its partitions.
-//! A batch of one copy is sent as a [`Message::Write`], and the write gets that reply itself. A batch has no timeout: each
-//! write asks other nodes when its copies are late.
+//! A batch of one copy without a condition is sent as a [`Message::Write`], and the write gets that reply itself.
+//! A batch has no timeout: each write asks other nodes when its copies are late.
 //!
 //! Invariant: no message overtakes a copy of its partition (rule R3).
 
@@ -25,12 +25,12 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
 #[cfg(doc)]
 use crate::data_plane::message::Message;
-use crate::data_plane::message::{BATCH_ENTRIES_MAX, BatchEntry, BatchMessage, Header, WriteBatch};
+use crate::data_plane::message::{BATCH_ENTRIES_MAX, BatchEntry, BatchMessage, EntryKind, Header, WriteBatch};
 
 /// With its header and its eviction horizons, a batch fits one frame of a link.
 const BATCH_BYTES_MAX: usize = 60 << 10;
 /// A larger copy is sent alone: a batch would save it little, and copy it twice more.
-pub(crate) const COPY_BYTES_MAX: usize = 8 << 10;
+pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 /// The buffer capacity that a batch retains for reuse: enough for a full batch of short values.
 const KEEP_BYTES: usize = 16 << 10;
 
@@ -78,16 +78,15 @@ pub(crate) struct WriteBatches {
     all: Slab<Batch>,
     /// The unsent batches, oldest first.
     open: Vec<(Destination, Handle)>,
-    pub(crate) entries_max: usize,
 }
 
 impl Batch {
     /// Whether a copy may join. The replica looks up all entries before it stores the first, so a key may occur again only
     /// where those lookups cannot matter (rule R4).
     #[inline]
-    fn takes(&self, copy: &BatchedCopy<'_>, entries_max: usize) -> bool {
+    fn takes(&self, copy: &BatchedCopy<'_>) -> bool {
         let may_repeat_key = self.has_only_overwrites && copy.is_overwrite || bugs::BATCH_REPEATS_KEY.is_on();
-        self.writes.len() < entries_max
+        self.writes.len() < BATCH_ENTRIES_MAX
             && self.entries.len() + copy.entry.bytes() <= BATCH_BYTES_MAX
             && (may_repeat_key || self.writes.iter().all(|write| write.hash != copy.entry.key.hash))
     }
@@ -103,7 +102,7 @@ impl Batch {
 
 impl WriteBatches {
     pub(crate) fn new(limits: &Limits) -> Self {
-        Self { all: Slab::new(Kind::WriteBatch, limits.requests_max), open: Vec::new(), entries_max: BATCH_ENTRIES_MAX }
+        Self { all: Slab::new(Kind::WriteBatch, limits.requests_max), open: Vec::new() }
     }
 
     /// Whether [`EventContext::seal_batches`] has anything to do.
@@ -151,13 +150,16 @@ impl EventContext<'_> {
             && !self.is_suspected(node)
     }
 
-    /// Sends a copy with the next batch to a node that [takes batches](Self::takes_batches).
+    /// Sends a copy with the next batch to a node that [takes batches](Self::takes_batches). Returns false if it is a
+    /// conditional accept for which there is no batch.
     #[inline]
-    pub(crate) fn batch_copy(&mut self, node: NodeId, copy: &BatchedCopy<'_>) {
+    pub(crate) fn batch_copy(&mut self, node: NodeId, copy: &BatchedCopy<'_>) -> bool {
         match self.batch_for(node, copy) {
             Some(id) => self.common.write_batches.all.get(id).expect("it is open").push(copy),
+            None if matches!(copy.entry.kind, EntryKind::Conditional(_)) => return false,
             None => self.send_alone(node, copy.put, &copy.entry, copy.is_early),
         }
+        true
     }
 
     /// The open batch that takes a copy; `None` if the node's cores are unknown, or too many batches are in flight.
@@ -169,7 +171,7 @@ impl EventContext<'_> {
         let is_same_link = |(open, _): &(Destination, Handle)| open.node == node && open.core == core;
         if let Some(at) = batches.open.iter().position(is_same_link) {
             let (open, id) = batches.open[at];
-            if open == destination && batches.all.get(id).expect("it is open").takes(copy, batches.entries_max) {
+            if open == destination && batches.all.get(id).expect("it is open").takes(copy) {
                 return Some(id);
             }
             self.seal(at);
@@ -212,9 +214,10 @@ impl EventContext<'_> {
         let encoded = WriteBatch::written(is_early, batch.writes.len(), &batch.entries);
         let first = batch.writes[0];
         let session = self.common.session;
-        let is_alone = batch.writes.len() == 1;
+        let entry = encoded.entries().next().expect("a batch has an entry");
+        let is_alone = batch.writes.len() == 1 && !matches!(entry.kind, EntryKind::Conditional(_));
         if is_alone {
-            self.send_alone(node, first.put, &encoded.entries().next().expect("it has one"), is_early);
+            self.send_alone(node, first.put, &entry, is_early);
         } else {
             let header = Header { fingerprint: first.mark, ..self.header(first.partition, session, id.request()) };
             let partitions = batch.writes.iter().map(|write| write.partition);
@@ -231,6 +234,7 @@ impl EventContext<'_> {
     }
 
     fn send_alone(&mut self, node: NodeId, put: Handle, entry: &BatchEntry<'_>, is_early: bool) {
+        assert!(!matches!(entry.kind, EntryKind::Conditional(_)), "a write alone would lose its condition");
         self.seal_batch_before(node, entry.key.partition);
         let session = self.common.session;
         let header = Header { fingerprint: entry.mark, ..self.header(entry.key.partition, session, put.request()) };

@@ -7,6 +7,7 @@ use annulus_object::{Context, Dot, Write};
 pub use annulus_object::Key;
 
 use crate::base::ids::{ClientToken, Home, NodeId, StoreToken};
+use crate::paxos::acceptor::majority_of;
 
 /// The time of an event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,11 @@ pub struct Quorum {
 }
 
 impl Quorum {
+    /// The quorum of a Paxos accept, for which only acceptors count.
+    pub(crate) fn of_accept(self) -> Self {
+        Self { pw: majority_of(self.n).max(self.w).max(self.pw), ..self }
+    }
+
     /// The quorum for another number of replicas, of which a majority is still a majority (rule N3).
     pub(crate) fn resized(self, copies: u8) -> Self {
         let resize = |count: u8| if count > self.n / 2 { count.max(copies / 2 + 1) } else { count }.min(copies);

@@ -51,6 +51,8 @@ pub(crate) struct Common {
     pub(crate) drain: Drain,
     pub(crate) large_reads: LargeReads,
     pub(crate) write_batches: WriteBatches,
+    /// The keys that the current event has stored. The store shows those writes only from the next event on.
+    pub(crate) just_stored: Vec<u128>,
     /// See [`crate::shard::Shard::next_contention`].
     pub(crate) contentions: VecDeque<(u128, Contention)>,
     /// The core has just started, or its wall clock has stepped, and it waits for the members' clocks (rule K2).
@@ -413,6 +415,7 @@ impl<'a> EventContext<'a> {
         if let Home::Owned(partition) = home {
             self.common.rebalancer.on_taken(partition, self.now);
         }
+        self.common.just_stored.push(hash);
         self.effects.push(Effect::Store { token, home, key, hash, object });
     }
 

@@ -38,7 +38,7 @@ mod horizons;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use batches::{BATCH_ENTRIES_MAX, BatchAck, BatchEntry, BatchMessage, Exception, WriteBatch};
+pub(crate) use batches::{BATCH_ENTRIES_MAX, BatchAck, BatchEntry, BatchMessage, EntryKind, Exception, WriteBatch};
 pub use decode::Unverified;
 pub use digests::{DigestReplies, DigestReply, DigestRequest, DigestRequests, QUESTIONS_MAX};
 pub(crate) use encode::WRITE_KEY_AT;

@@ -36,11 +36,13 @@ use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId};
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
+use crate::bugs;
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 use crate::data_plane::store::Store;
+use crate::paxos::conditional::{self, Base};
 use crate::paxos::drain::expect_accept;
 use crate::paxos::unanimous::{allows_unanimous, is_unanimous};
 use crate::placement::route::Routes;
@@ -145,6 +147,11 @@ pub(crate) fn promise(
     if !is_acceptor(context, partition, mark) || context.common.drain.includes(partition) {
         return Ok(false);
     }
+    if context.common.acceptor.is_held(hash) {
+        // The other acceptors may form the quorum, and this node's next round of the key will be a classic one.
+        conditional::note_contention(context, hash);
+        return Ok(false);
+    }
     if let Err(higher) = context.common.acceptor.give((&*context.store, context.now.unix_ms), hash, ballot) {
         // The bound from this node's start may rest on a wrong clock, which the proposer's next ballot would spread.
         return Err(if context.common.awaits_clocks { ballot.clock } else { higher });
@@ -174,14 +181,17 @@ pub(crate) struct Grant {
     pub(crate) extended_until_us: Option<u64>,
     /// The acceptor that has assigned the ballot and holds the key until the accept arrives, if that is another node.
     pub(crate) queued_at: Option<NodeId>,
+    /// The base of a conditional accept, which only this node has promised so far.
+    pub(crate) base: Option<Base>,
 }
 
 impl Grant {
     /// Whether its write may supersede a write in doubt that the prepare has not read (rule E6). A stand-in proposes because
-    /// some node has no answer from the first replica.
+    /// some node has no answer from the first replica. Any replica may propose a conditional accept.
     pub(crate) fn may_supersede_unread(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
         let proposer = self.queued_at.unwrap_or(context.common.node);
-        context.routes.owners(partition).first() != Some(&proposer) || has_silent_replica(context, partition)
+        let is_stand_in = self.base.is_none() && context.routes.owners(partition).first() != Some(&proposer);
+        is_stand_in || has_silent_replica(context, partition)
     }
 
     /// Tells that acceptor how the round has ended.
@@ -213,6 +223,26 @@ struct Promise {
     ballot: Dot,
     /// The last ballot whose write a majority has accepted, as its coordinator has seen.
     committed: Clock,
+    conditional: Conditional,
+    /// Until then this node's rounds of the key are classic, because other nodes write it too.
+    contended_until_us: u64,
+}
+
+/// The part that a promise has in a conditional accept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Conditional {
+    No,
+    /// This node has proposed it, and waits for the first yes. Meanwhile it promises and accepts no other ballot.
+    Held,
+    /// This node has accepted it from that proposer.
+    AcceptedFrom(NodeId),
+}
+
+impl Promise {
+    /// Whether the round that it was given to has sent its write. One that writes nothing does not tell the acceptors.
+    fn has_ended(&self) -> bool {
+        self.ballot.actor == Actor::CLAIMS || self.committed == self.ballot.clock
+    }
 }
 
 /// The promises of one core.
@@ -280,7 +310,7 @@ impl Acceptor {
 
     /// A majority has accepted the write of a ballot.
     pub(crate) fn note_committed(&mut self, hash: u128, ballot: Clock) {
-        if let Some(promise) = self.newer.get_mut(&hash).or_else(|| self.older.get_mut(&hash)) {
+        if let Some(promise) = self.of_mut(hash) {
             promise.committed = promise.committed.max(ballot);
         }
     }
@@ -295,6 +325,88 @@ impl Acceptor {
         self.of(hash).is_some_and(|promise| promise.ballot.actor != Actor::CLAIMS)
     }
 
+    /// Whether no round of a key is under way, and none of another node was lately.
+    #[inline]
+    pub(crate) fn is_free(&self, hash: u128, now_us: u64) -> bool {
+        self.of(hash).is_none_or(|promise| promise.has_ended() && promise.contended_until_us <= now_us)
+    }
+
+    /// Lets a key that has a promise count as contended until then.
+    pub(crate) fn note_contention(&mut self, hash: u128, until_us: u64) {
+        if let Some(promise) = self.of_mut(hash) {
+            promise.contended_until_us = until_us;
+        }
+    }
+
+    /// The clock that a new ballot of a key has to exceed.
+    #[inline]
+    pub(crate) fn promised_to(&mut self, store: &dyn Store, unix_ms: u64, hash: u128) -> Clock {
+        let forgotten = self.begin(store, unix_ms);
+        self.of(hash).map_or(forgotten, |promise| promise.ballot.clock)
+    }
+
+    /// Promises this node's own ballot for a conditional accept, and holds the key. Returns false if it may not.
+    pub(crate) fn hold(&mut self, store: &dyn Store, unix_ms: u64, hash: u128, ballot: Dot) -> bool {
+        let conditional = if bugs::PROPOSER_DOES_NOT_HOLD.is_on() { Conditional::No } else { Conditional::Held };
+        self.give_if_free((store, unix_ms), hash, ballot, conditional, 0)
+    }
+
+    /// Promises the ballot of another node's conditional accept. Returns false if it may not.
+    pub(crate) fn accept_if_free(
+        &mut self,
+        time: (&dyn Store, u64),
+        hash: u128,
+        (ballot, proposer): (Clock, NodeId),
+        contended_until_us: u64,
+    ) -> bool {
+        let accepted = Conditional::AcceptedFrom(proposer);
+        self.give_if_free(time, hash, Dot::new(ballot, Actor::CLAIMS), accepted, contended_until_us)
+    }
+
+    /// No majority has promised such a ballot yet. So it must be strictly above the promise, or two writes could share a dot.
+    #[inline]
+    fn give_if_free(
+        &mut self,
+        (store, unix_ms): (&dyn Store, u64),
+        hash: u128,
+        ballot: Dot,
+        conditional: Conditional,
+        contended_until_us: u64,
+    ) -> bool {
+        let forgotten = self.begin(store, unix_ms);
+        let before = self.of(hash);
+        let promised = before.map_or(forgotten, |promise| promise.ballot.clock);
+        let is_above = ballot.clock > promised || bugs::CONDITIONAL_BALLOT_NOT_ABOVE_PROMISE.is_on();
+        let is_busy = before.is_some_and(|promise| {
+            promise.conditional == Conditional::Held
+                || !promise.has_ended() && !bugs::CONDITIONAL_PREEMPTS_ROUND.is_on()
+        });
+        if !is_above || is_busy {
+            return false;
+        }
+        let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
+        self.insert(hash, Promise { ballot, committed, conditional, contended_until_us });
+        true
+    }
+
+    /// Whether this node's promise is still that of a conditional accept which it has taken from this proposer.
+    pub(crate) fn has_accepted(&self, hash: u128, ballot: Clock, proposer: NodeId) -> bool {
+        let is_it = |it: Promise| it.ballot.clock == ballot && it.conditional == Conditional::AcceptedFrom(proposer);
+        self.of(hash).is_some_and(is_it)
+    }
+
+    /// Whether this node waits for the first yes to its conditional accept of a key.
+    pub(crate) fn is_held(&self, hash: u128) -> bool {
+        self.of(hash).is_some_and(|promise| promise.conditional == Conditional::Held)
+    }
+
+    /// Ends the hold of a ballot, if there is one. Returns whether the key is still promised to it.
+    pub(crate) fn end_hold(&mut self, hash: u128, ballot: Dot) -> bool {
+        let Some(promise) = self.of_mut(hash).filter(|promise| promise.ballot == ballot) else { return false };
+        promise.conditional = Conditional::No;
+        true
+    }
+
     /// Looks keys up in one short loop, so that their cache misses overlap.
     pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = u128>) {
         for hash in hashes {
@@ -304,6 +416,10 @@ impl Acceptor {
 
     fn of(&self, hash: u128) -> Option<Promise> {
         self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied()
+    }
+
+    fn of_mut(&mut self, hash: u128) -> Option<&mut Promise> {
+        self.newer.get_mut(&hash).or_else(|| self.older.get_mut(&hash))
     }
 
     /// Promises a key to a ballot, in memory. On rejection, returns the clock that a ballot must exceed.
@@ -322,16 +438,26 @@ impl Acceptor {
         {
             return Err(known.clock);
         }
+        if let Some(held) = before.filter(|promise| promise.conditional == Conditional::Held) {
+            return Err(held.ballot.clock);
+        }
+        let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
+        let contended_until_us = before.map_or(0, |promise| promise.contended_until_us);
+        self.insert(hash, Promise { ballot, committed, conditional: Conditional::No, contended_until_us });
+        Ok(())
+    }
+
+    #[inline]
+    fn insert(&mut self, hash: u128, promise: Promise) {
         if self.newer.len() >= KEPT_MAX + self.locks {
             self.locks = 0;
             std::mem::swap(&mut self.older, &mut self.newer);
-            let newest = self.newer.drain().map(|(_, promise)| promise.ballot.clock).max();
+            let evicted = self.newer.extract_if(|_, promise| promise.conditional != Conditional::Held);
+            let newest = evicted.map(|(_, promise)| promise.ballot.clock).max();
             self.forgotten = self.forgotten.max(newest.unwrap_or(Clock::ZERO));
         }
-        let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
-        self.newer.insert(hash, Promise { ballot, committed });
-        self.highest = self.highest.max(ballot.clock);
-        Ok(())
+        self.newer.insert(hash, promise);
+        self.highest = self.highest.max(promise.ballot.clock);
     }
 }
 

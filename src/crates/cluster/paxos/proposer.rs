@@ -34,6 +34,7 @@ use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::bugs;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
@@ -48,6 +49,7 @@ use crate::data_plane::message::{ForwardOutcome, Message};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::Contention;
 use crate::paxos::acceptor::{Grant, acceptors, can_prepare, is_acceptor, majority_of, quorum_size};
+use crate::paxos::conditional;
 use crate::paxos::lease::lease_us;
 use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
@@ -249,9 +251,20 @@ impl Proposer {
         if !is_able || acceptors.len() < self.needed() || context.common.drain.includes(self.partition) {
             return self.wait();
         }
+        if context.common.just_stored.contains(&self.hash) && !bugs::PREPARE_MISSES_OWN_ACCEPT.is_on() {
+            // A promise now would come without a write that this node has accepted (rule S26).
+            self.wait();
+            self.awaits_store = true;
+            self.wake_us = context.now.steady_us + 1;
+            return;
+        }
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         context.common.held.look_up(&*context.store, &key);
-        let Some(ballot) = self.stamp(context) else {
+        let ballot = if context.common.acceptor.is_held(self.hash) { None } else { self.stamp(context) };
+        if self.origin.is_forward() {
+            conditional::note_contention(context, self.hash);
+        }
+        let Some(ballot) = ballot else {
             self.wait();
             self.awaits_store = true;
             return;
@@ -613,6 +626,11 @@ impl Proposer {
     /// Whether the round waits for more acceptors to respond.
     pub(crate) fn awaits_nodes(&self) -> bool {
         self.phase == Phase::Waiting && !self.awaits_store
+    }
+
+    /// Whether the round waits until this node may assign a ballot and promise it.
+    pub(crate) fn awaits_ballot(&self) -> bool {
+        self.phase == Phase::Waiting && self.awaits_store
     }
 
     /// Fails the round, because the retry budget is exhausted.

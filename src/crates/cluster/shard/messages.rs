@@ -49,11 +49,12 @@ impl Parts {
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 let is_admitted = target.is_none() && context.routes.supports_with(from, Feature::FullnessReports);
-                let mode = WriteMode { target, mark, is_claimed, is_early, is_admitted };
+                let mode = WriteMode { target, mark, is_claimed, base: None, is_early, is_admitted };
                 self.on_write(context, (from, &header), mode, &key, object);
             }
             Message::WriteIfRoom { hash, key, object, is_accept, is_early } => {
-                let mode = WriteMode { target: None, mark, is_claimed: is_accept, is_early, is_admitted: false };
+                let mode =
+                    WriteMode { target: None, mark, is_claimed: is_accept, base: None, is_early, is_admitted: false };
                 self.on_write(context, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
             }
             Message::Claim { ballot, hash, key } => {

@@ -10,7 +10,7 @@ use crate::base::slab::Kind;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{BatchAck, BatchMessage, Header, Refusal, WriteBatch, WriteOutcome};
+use crate::data_plane::message::{BatchAck, BatchMessage, EntryKind, Header, Refusal, WriteBatch, WriteOutcome};
 use crate::replica::WriteMode;
 use crate::replica::writes::WriteRequest;
 
@@ -42,6 +42,7 @@ impl Parts {
     ) {
         self.replica.on_write(context, request, mode, key, object);
         if mode.is_claimed
+            && mode.base.is_none()
             && let Some(accept) = ObjectView::checked_before(object).latest()
         {
             self.requests.on_remote_accept(context, origin(from, header), key.hash, accept.dot.clock);
@@ -76,7 +77,8 @@ impl Parts {
             let mode = WriteMode {
                 target: None,
                 mark: entry.mark,
-                is_claimed: entry.is_accept,
+                is_claimed: entry.kind != EntryKind::Plain,
+                base: if let EntryKind::Conditional(base) = entry.kind { Some(base) } else { None },
                 is_early: batch.is_early,
                 is_admitted,
             };

@@ -139,8 +139,8 @@ metrics! {
     Gauge ReadOnly "read_only" "1 when the core refuses writes because its disk failed or is full";
     Counter ReplicatedPuts "replicated_puts" "Clients' writes that this core coordinated";
     Counter ReplicatedGets "replicated_gets" "Clients' reads that this core coordinated";
-    Counter Claims "claims" "Paxos rounds that this core has prepared";
-    Counter ClaimsAgain "claims_again" "Paxos rounds that restarted because of a higher ballot";
+    Counter Claims "claims" "Paxos rounds that this core has begun";
+    Counter ClaimsAgain "claims_again" "Paxos rounds that restarted because of a higher ballot, or because all replicas refused their conditional accept";
     Counter ClaimsExpired "claims_expired" "Paxos rounds that expired between prepare and accept";
     Counter WriteConflicts "write_conflicts" "Writes that a replica stored beside a version which they were meant to replace";
     Counter Forwards "forwards" "Clients' commands that were forwarded to a replica";

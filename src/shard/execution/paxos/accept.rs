@@ -10,7 +10,7 @@ use annulus_engine::Disk;
 use annulus_object::value::{self, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
-use super::{Round, Sent, WriteSet, write_for};
+use super::{OwnCopy, Round, Sent, WriteSet, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
@@ -248,7 +248,11 @@ impl<D: Disk> Execution<D> {
         let is_exact = round.tasks.iter().all(|task| task.needs_majority() && task.command().is_some());
         let options = if is_exact { request_options(core, target) } else { round_options(core, target) };
         let options = options.with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
-        self.tell_with(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }), options);
+        match (round.own_copy, round.prepare) {
+            (Some(OwnCopy(base)), _) => self.accept_if_unchanged(core, &put, base, options),
+            (None, Some(claim)) => self.tell_with(core, Event::ClaimedPut { claim, put }, options),
+            (None, None) => self.tell_with(core, Event::Put(put), options),
+        }
         if mutated(Mutation::CheckpointBeforeCommit) {
             self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
         }

@@ -59,6 +59,10 @@ impl<D: Disk> Execution<D> {
         if round.doubt.is_some() || failure == Failure::InDoubt && round.can_settle() {
             return self.settle_later(core, answers, round, failure);
         }
+        if round.own_copy.is_some() && failure != Failure::InDoubt {
+            // The copy may be stale, so only a round with a prepare phase may refuse its commands.
+            return self.tasks.retry(round.hash, round.tasks);
+        }
         if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
             return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }

@@ -8,6 +8,7 @@ mod cart_totals;
 mod carts;
 mod checkpoints;
 mod clocks;
+mod conditional_accepts;
 mod connections;
 mod field_expiry;
 mod first_join;

@@ -11,9 +11,12 @@ use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::bugs;
+use crate::coordinator::read_repair::repair_now;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
+use crate::data_plane::message::EntryKind;
 use crate::data_plane::quorum::Keeping;
+use crate::paxos::conditional::Base;
 
 /// The replicas that have acknowledged a write, one bit for each slot.
 #[derive(Debug, Default, Clone, Copy)]
@@ -35,7 +38,7 @@ pub(crate) enum Progress {
 
 impl Copies {
     #[inline]
-    pub(super) fn may_take_fast_path(&self, context: &EventContext<'_>) -> bool {
+    pub(crate) fn may_take_fast_path(&self, context: &EventContext<'_>) -> bool {
         let own = context.common.node;
         self.owners.contains(&own)
             && self.tally.counts_all_owners()
@@ -43,19 +46,80 @@ impl Copies {
     }
 
     #[inline]
-    pub(super) fn start_fast_path(&mut self, context: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn begin_fast_path(&mut self) {
         self.fast_path = Some(Acks::default());
+    }
+
+    /// Stores this replica's copy: the object, or the part of it that is `admitted`.
+    #[inline]
+    pub(crate) fn store_own_copy(&mut self, context: &mut EventContext<'_>, id: Handle, admitted: Option<&[u8]>) {
+        self.is_own_open = true;
         let key = context.effects.write(|out| out.extend_from_slice(&self.key));
-        let object = context.effects.write(|out| out.extend_from_slice(&self.object));
+        let object = context.effects.write(|out| out.extend_from_slice(admitted.unwrap_or(&self.object)));
         context.store_object(self.own_token(context, id), Home::Owned(self.partition), self.hash, (key, object));
+        if mutated(Mutation::AckBeforeStored) {
+            self.count_on_fast_path(context.common.node, context.routes.standing(self.partition).mark, true);
+        }
+    }
+
+    /// This acceptor may not accept its own write. It takes it as a repair, which does not count.
+    #[cold]
+    pub(crate) fn skip_own_copy(&mut self, context: &mut EventContext<'_>) {
         let own = context.common.node;
+        self.leave_fast_path(context);
+        let slot = self.tally.answer(own, Keeping::Failed).expect("the own copy was outstanding");
+        self.tally.close(slot);
+        self.own_hints |= 1 << slot;
+        repair_now(context, &self.key(), &self.object, std::iter::once(own));
+    }
+
+    /// Sends the copies of some slots.
+    #[inline]
+    pub(super) fn batch_copies(&self, context: &mut EventContext<'_>, id: Handle, slots: u32) {
         let copy = self.batched_copy(context, id);
-        for &owner in self.owners.iter().filter(|owner| **owner != own) {
+        for owner in self.owners_in(slots) {
             context.batch_copy(owner, &copy);
         }
-        if mutated(Mutation::AckBeforeStored) {
-            self.count_on_fast_path(own, copy.entry.mark, true);
+    }
+
+    /// Sends the copies of some slots as conditional accepts. Returns the slots for which that has worked.
+    #[inline]
+    pub(crate) fn batch_conditional(&self, context: &mut EventContext<'_>, id: Handle, slots: u32, base: Base) -> u32 {
+        let mut copy = self.batched_copy(context, id);
+        copy.entry.kind = EntryKind::Conditional(base);
+        let sent = self.owners_in(slots).filter(|owner| context.batch_copy(*owner, &copy));
+        sent.fold(0, |slots, owner| slots | self.slot_bit(owner))
+    }
+
+    /// Sends an accept to the slots that have refused or missed it as a conditional one.
+    #[cold]
+    pub(crate) fn send_without_condition(&mut self, context: &mut EventContext<'_>, id: Handle, slots: u32) {
+        for slot in (0..self.owners.len()).filter(|slot| slots >> slot & 1 == 1) {
+            let owner = self.owners[slot];
+            if self.may_batch(context, owner) {
+                self.batch_copies(context, id, 1 << slot);
+            } else {
+                self.on_unreachable(context, owner, context.routes.is_up(owner));
+                self.due_us[slot] = context.now.steady_us;
+            }
         }
+    }
+
+    /// Lets the timeouts of the copies begin now.
+    pub(crate) fn restart_timeouts(&mut self, context: &EventContext<'_>) {
+        self.started_us = context.now.steady_us;
+    }
+
+    /// The slot of a replica as a bit; 0 for another node.
+    #[inline]
+    pub(crate) fn slot_bit(&self, node: NodeId) -> u32 {
+        self.owners.iter().position(|owner| *owner == node).map_or(0, |slot| 1 << slot)
+    }
+
+    /// The slots of all replicas but this one.
+    #[inline]
+    pub(crate) fn other_slots(&self, own: NodeId) -> u32 {
+        ((1 << self.owners.len()) - 1) & !self.slot_bit(own)
     }
 
     #[inline]
@@ -103,7 +167,7 @@ impl Copies {
         self.quorum.w > 1 && zones.next().is_some_and(|first| zones.all(|zone| zone == first))
     }
 
-    fn owners_in(&self, slots: u32) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn owners_in(&self, slots: u32) -> impl Iterator<Item = NodeId> {
         let owners = self.owners.iter().enumerate();
         owners.filter(move |(slot, _)| slots >> slot & 1 == 1).map(|(_, owner)| *owner)
     }

@@ -12,7 +12,7 @@ impl Put {
     /// The nodes whose replies are outstanding.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, PartitionId)> {
         let read = self.gathered.waiting().filter(|_| self.phase == Phase::Gathering);
-        let written = self.copies.awaited().filter(|_| self.phase == Phase::Copying);
+        let written = self.copies.awaited().filter(|_| matches!(self.phase, Phase::Proposing | Phase::Copying));
         read.chain(written).map(|node| (node, self.partition))
     }
 
@@ -20,6 +20,9 @@ impl Put {
     pub(crate) fn on_suspects(&mut self, context: &EventContext<'_>) -> bool {
         if self.is_answered {
             return false;
+        }
+        if self.phase == Phase::Proposing {
+            return self.is_proposal_stuck(context);
         }
         if self.phase == Phase::Copying {
             let key = Key { bytes: &self.copies.key, partition: self.partition, hash: self.hash };

@@ -9,11 +9,13 @@ use super::Requests;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::base::slab::{Handle, Kind};
 use crate::coordinator::get::GetCommand;
-use crate::coordinator::put::PutCommand;
+use crate::coordinator::put::{Put, PutCommand};
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
 use crate::paxos::Contention;
+use crate::paxos::acceptor::Grant;
+use crate::paxos::conditional::{self, Base};
 use crate::paxos::drain::Drain;
 use crate::paxos::proposer::{Phase, Proposer, QueueHead};
 
@@ -90,14 +92,53 @@ impl Requests {
             self.after_round(context, round_id);
             return context.answer_failed(asker, Failure::Busy);
         };
+        self.start_accept(context, id, command, grant);
+        self.after_round(context, round_id);
+        self.after_put(context, id);
+    }
+
+    /// Starts the write of a command that has run on this node's own copy.
+    pub(crate) fn on_conditional_accept(
+        &mut self,
+        context: &mut EventContext<'_>,
+        command: &PutCommand<'_>,
+        base: Base,
+    ) {
+        let asker = (command.origin, command.write.key.partition);
+        if !self.has_room(context, command.write.bytes()) {
+            return context.answer_failed(asker, Failure::Busy);
+        }
+        let hash = command.write.key.hash;
+        let would_overtake = self.queue.is_taken(hash) || self.queue.is_taken(queue_of(hash));
+        let grant =
+            if would_overtake { None } else { conditional::propose(context, &command.write, base, command.quorum) };
+        let Some(grant) = grant else { return context.answer_failed(asker, Failure::NotCoordinating) };
+        self.digest_reads.send_before_write(context, hash);
+        context.common.retry_budget.note_write(hash);
+        context.common.counters.claims += 1;
+        let id = self.puts.reserve().expect("there is room");
+        self.start_accept(context, id, command, grant);
+        self.after_put(context, id);
+    }
+
+    fn start_accept(&mut self, context: &mut EventContext<'_>, id: Handle, command: &PutCommand<'_>, grant: Grant) {
         let put = self.puts.get(id).expect("just allocated");
         put.begin(context, command);
         context.common.request_bytes += put.bytes;
         put.grant = Some(grant);
         put.start(context, id, Some(&command.write));
         assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
-        self.after_round(context, round_id);
-        self.after_put(context, id);
+    }
+
+    /// Wakes the round that has waited for the hold of a conditional accept to end.
+    #[inline]
+    pub(super) fn on_hold_ended(&mut self, hash: u128) {
+        if !self.queue.is_empty()
+            && let Some(id) = self.queue.ahead(queue_of(hash))
+            && self.proposers.get(id).is_some_and(|round| round.awaits_ballot())
+        {
+            self.proposer_timers.set(id.slot(), 0);
+        }
     }
 
     /// Ends the requester's round if it has sent the accept itself.
@@ -302,6 +343,7 @@ impl Requests {
     /// Whether a round is in flight whose key passes a test.
     pub(crate) fn has_round(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
         self.proposers.iter().any(|proposer| is_meant(proposer.key()))
+            || self.puts.iter().filter_map(Put::proposed_key).any(&is_meant)
     }
 
     /// Whether an accept of a draining partition is undecided.

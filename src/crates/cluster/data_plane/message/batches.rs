@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! write batch       detail: the number of entries; flags: early
-//!   entry           hash u128 │ fingerprint u64 │ object length u32 │ key length u16 │ partition u16 │ flags u8: accept
-//!                   │ key │ object
+//!   entry           hash u128 │ fingerprint u64 │ object length u32 │ key length u16 │ partition u16 │ kind u8
+//!                   │ base dot 16, of a conditional accept; zeros for none │ key │ object
+//!   its kind        0: a plain write; 1: an accept; 2: a conditional accept
 //! acknowledgement   detail: the number of entries; flags: durable
 //!   exception       entry u8 │ fingerprint u64 │ flags u8 │ detail u8 │ newest dot 16, if it flags a conflict
 //! ```
@@ -17,15 +18,17 @@
 use annulus_base::bytes::Reader;
 use annulus_object::ObjectView;
 
-use super::decode::{Parts, check_clock};
+use super::decode::{Parts, check_clock, read_dot};
 use super::encode::{begin_message, end_message, if_set, put_dot, write_outcome_head};
 use super::{HEADER_BYTES, Header, Message, MessageError, Unverified, WriteOutcome, flag, kind};
 use crate::base::ids::{Fingerprint, PartitionId, RequestId};
 use crate::data_plane::event::Key;
+use crate::paxos::conditional::Base;
 
 /// The most writes in a batch. More would save little, and make the replica's event-loop iteration too long.
 pub(crate) const BATCH_ENTRIES_MAX: usize = 64;
 const ENTRY_HEAD_BYTES: usize = 16 + 8 + 4 + 2 + 2 + 1;
+const DOT_BYTES: usize = 16;
 /// [`Unverified::check_each`] puts an entry's number into these bits of the request id, which no batch uses.
 const ENTRY_NUMBER_SHIFT: u32 = 52;
 
@@ -35,8 +38,19 @@ pub(crate) struct BatchEntry<'a> {
     pub(crate) key: Key<'a>,
     /// The fingerprint of the coordinator's routes for the key's partition.
     pub(crate) mark: Fingerprint,
-    pub(crate) is_accept: bool,
+    pub(crate) kind: EntryKind,
     pub(crate) object: &'a [u8],
+}
+
+/// The condition on which a replica stores a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EntryKind {
+    /// None.
+    Plain,
+    /// It has promised no higher ballot.
+    Accept,
+    /// It has only this version: see `paxos::conditional`.
+    Conditional(Base),
 }
 
 /// The copies that one core sends to another.
@@ -74,10 +88,10 @@ pub(crate) enum BatchMessage<'a> {
 }
 
 impl<'a> BatchEntry<'a> {
-    /// The length of its encoding.
+    /// The length of its encoding, at most.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        ENTRY_HEAD_BYTES + self.key.bytes.len() + self.object.len()
+        ENTRY_HEAD_BYTES + DOT_BYTES + self.key.bytes.len() + self.object.len()
     }
 
     #[inline]
@@ -90,8 +104,15 @@ impl<'a> BatchEntry<'a> {
         head[24..28].copy_from_slice(&object_bytes.to_le_bytes());
         head[28..30].copy_from_slice(&key_bytes.to_le_bytes());
         head[30..32].copy_from_slice(&self.key.partition.to_le_bytes());
-        head[32] = if_set(self.is_accept, flag::IS_ACCEPT);
+        head[32] = match self.kind {
+            EntryKind::Plain => 0,
+            EntryKind::Accept => 1,
+            EntryKind::Conditional(_) => 2,
+        };
         out.extend_from_slice(&head);
+        if let EntryKind::Conditional(Base(dot)) = self.kind {
+            put_dot(dot, out);
+        }
         out.extend_from_slice(self.key.bytes);
         out.extend_from_slice(self.object);
     }
@@ -105,15 +126,17 @@ impl<'a> BatchEntry<'a> {
         let object_bytes = head.u32()?;
         let key_bytes = head.u16()?;
         let partition = head.u16()?;
-        let flags = head.u8()?;
-        if flags & !flag::IS_ACCEPT != 0 {
-            return Err(MessageError::Field);
-        }
+        let kind = match head.u8()? {
+            0 => EntryKind::Plain,
+            1 => EntryKind::Accept,
+            2 => EntryKind::Conditional(Base(read_dot(reader)?)),
+            _ => return Err(MessageError::Field),
+        };
         let key = Key { bytes: reader.take(key_bytes.into())?, partition, hash };
-        Ok(Self { key, mark, is_accept: flags != 0, object: reader.take(object_bytes as usize)? })
+        Ok(Self { key, mark, kind, object: reader.take(object_bytes as usize)? })
     }
 
-    /// The message that sends this copy alone.
+    /// The message that sends this copy alone. It lacks the condition of a conditional accept.
     pub(crate) fn as_write(&self, is_early: bool) -> Message<'a> {
         Message::Write {
             target: None,
@@ -121,7 +144,7 @@ impl<'a> BatchEntry<'a> {
             remaining_us: 0,
             key: self.key.bytes,
             object: self.object,
-            is_claimed: self.is_accept,
+            is_claimed: self.kind != EntryKind::Plain,
             is_early,
         }
     }
@@ -247,7 +270,7 @@ impl<'a> Unverified<'a> {
         let (header, entries) = self.bytes.split_first_chunk::<HEADER_BYTES>()?;
         let mut reader = Reader::new(entries);
         let entries = std::iter::from_fn(move || BatchEntry::read(&mut reader).ok()).take(BATCH_ENTRIES_MAX);
-        let writes = entries.map(|entry| (entry.key.partition, entry.key.hash, entry.is_accept));
+        let writes = entries.map(|entry| (entry.key.partition, entry.key.hash, entry.kind != EntryKind::Plain));
         (header[1] == kind::WRITE_BATCH).then_some(writes)
     }
 
@@ -319,9 +342,9 @@ mod tests {
         let mut object = Vec::new();
         encode_object(&context, [SiblingRef { value: Some(b"value"), ..SiblingRef::tombstone(dot()) }], &mut object);
         let mut entries = Vec::new();
-        for (partition, is_accept) in [(3, false), (4, true)] {
+        for (partition, kind) in [(3, EntryKind::Plain), (4, EntryKind::Conditional(Base(Some(dot()))))] {
             let key = Key { bytes: b"key", partition, hash: 9 };
-            BatchEntry { key, mark: Fingerprint(partition.into()), is_accept, object: &object }.write(&mut entries);
+            BatchEntry { key, mark: Fingerprint(partition.into()), kind, object: &object }.write(&mut entries);
         }
         (encoded(BatchMessage::Writes(WriteBatch::written(true, 2, &entries))), object)
     }

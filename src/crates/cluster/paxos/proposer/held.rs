@@ -158,7 +158,13 @@ impl Proposer {
         } else {
             let extended_until_us =
                 transfer_us(write.bytes()).and_then(|_| context.common.leases.extended_until_us(self.hash));
-            Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark, extended_until_us, queued_at: None }
+            Grant {
+                ballot: self.ballot.expect("it was prepared"),
+                mark: self.mark,
+                extended_until_us,
+                queued_at: None,
+                base: None,
+            }
         };
         self.phase = Phase::Done;
         Some(grant)

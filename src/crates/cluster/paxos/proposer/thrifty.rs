@@ -158,7 +158,7 @@ impl Proposer {
         assert!(self.phase == Phase::Asking && self.through.is_some(), "only a forwarded round is prepared so");
         if self.promise(context, ballot, mark) && self.adds_nothing_to(context, ballot, object) {
             if reach == Reach::Owners || !is_recent(context, object, ballot) {
-                self.grant = Some(Grant { ballot, mark, extended_until_us: None, queued_at: self.through });
+                self.grant = Some(Grant { ballot, mark, extended_until_us: None, queued_at: self.through, base: None });
             }
             context.answer_found((self.origin, self.partition), object, reach);
             return self.hold(context, object.len());

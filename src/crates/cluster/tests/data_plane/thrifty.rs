@@ -75,6 +75,7 @@ fn read_beside_stale_proposer() -> Vec<String> {
     world.cuts.clear();
     let round = world.prepare(1, b"k");
     world.settle();
+    world.wait_in_steps(1, 1);
     found(&world, round)
 }
 

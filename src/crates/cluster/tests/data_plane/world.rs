@@ -126,6 +126,15 @@ impl World {
         Self::with_limits(count, quiet_limits())
     }
 
+    /// The same with write batches. A node sends them at [`World::end_turn`], and at each step.
+    pub(crate) fn with_write_batches(count: usize) -> World {
+        let mut world = Self::new(count);
+        for node in &mut world.nodes {
+            node.ring.has_write_batches = true;
+        }
+        world
+    }
+
     pub(crate) fn with_limits(count: usize, limits: Limits) -> World {
         let owners = count.min(3);
         let ring = Ring {
@@ -140,6 +149,7 @@ impl World {
             guests: Vec::new(),
             successors: 0,
             has_bundles: true,
+            has_write_batches: false,
             knows_conflicts: true,
             outdated: None,
             members: Vec::new(),
@@ -279,10 +289,15 @@ impl World {
         options: &WriteOptions<'_>,
         round: Option<u64>,
     ) -> u64 {
+        let put = self.next_put(key_bytes, options);
+        self.handle(index, round.map_or(Event::Put(put), |round| Event::ClaimedPut { claim: ClientToken(round), put }));
+        put.client.0
+    }
+
+    fn next_put<'a>(&mut self, key_bytes: &'a [u8], options: &'a WriteOptions<'_>) -> Put<'a> {
         self.next_client += 1;
-        let client = self.next_client;
-        let put = Put {
-            client: ClientToken(client),
+        Put {
+            client: ClientToken(self.next_client),
             key: key(key_bytes),
             write: Write { value: options.value, expires_at_ms: options.expires_at_ms, value_dot: options.value_dot },
             context: options.context.as_ref(),
@@ -291,9 +306,40 @@ impl World {
             is_repeatable: options.is_repeatable,
             quorum: self.quorum,
             deadline_us: self.steady_us + DEADLINE_US + carrying_us(options.value.map_or(0, <[u8]>::len)),
-        };
-        self.handle(index, round.map_or(Event::Put(put), |round| Event::ClaimedPut { claim: ClientToken(round), put }));
-        client
+        }
+    }
+
+    /// A node's own object of a key, if a command may run on it without a prepare phase.
+    pub(crate) fn read_if_free(&mut self, index: usize, key_bytes: &[u8]) -> Option<Object> {
+        let now = self.now(index);
+        let Node { shard, store, ring, .. } = &mut self.nodes[index];
+        let is_free = shard.as_mut()?.read_if_free(now, &key(key_bytes), self.quorum, store, ring, &mut Vec::new());
+        is_free.then(|| self.owned(index, key_bytes))
+    }
+
+    pub(crate) fn accept_if_unchanged(
+        &mut self,
+        index: usize,
+        key_bytes: &[u8],
+        options: &WriteOptions<'_>,
+        base: Option<Dot>,
+    ) -> u64 {
+        let put = self.next_put(key_bytes, options);
+        let now = self.now(index);
+        let mut effects = Effects::default();
+        let Node { shard, store, ring, .. } = &mut self.nodes[index];
+        let shard = shard.as_mut().unwrap();
+        shard.accept_if_unchanged(now, (&put, base), RequestOptions::default(), store, ring, &mut effects);
+        effects.list().iter().for_each(|effect| self.carry_out(index, effect, &effects));
+        put.client.0
+    }
+
+    pub(crate) fn end_turn(&mut self, index: usize) {
+        self.handle(index, Event::TurnEnds);
+    }
+
+    pub(crate) fn is_written(&self, client: u64) -> bool {
+        matches!(self.told.get(&client), Some(ClientReply::Written { .. }))
     }
 
     pub(crate) fn get(&mut self, index: usize, key_bytes: &[u8], own_last: Option<Dot>) -> u64 {
@@ -419,6 +465,11 @@ impl World {
     /// Every disk ends what it was asked for, and one packet arrives; false when nothing moved.
     pub(crate) fn step(&mut self) -> bool {
         let mut has_moved = self.step_disks();
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].ring.has_write_batches {
+                self.end_turn(index);
+            }
+        }
         if !self.packets.is_empty() {
             self.deliver(0);
             has_moved = true;
@@ -535,6 +586,20 @@ impl World {
         let object = self.nodes[index].store.object(Home::Owned(PARTITION), hash(key_bytes));
         object.cloned().unwrap_or_default()
     }
+}
+
+/// Asserts that a property holds, and that each of these deliberate bugs breaks it.
+#[track_caller]
+pub(crate) fn assert_holds_but_for(bugs: &[&str], holds: impl Fn() -> bool) {
+    assert!(holds(), "it does not hold");
+    #[cfg(feature = "mutations")]
+    for name in bugs {
+        let bug = annulus_cluster::DELIBERATE_BUGS.iter().find(|bug| bug.name() == *name).expect("it is declared");
+        let _on = bug.switch_on();
+        assert!(!holds(), "{name} is not caught");
+    }
+    #[cfg(not(feature = "mutations"))]
+    eprintln!("not tried without the feature `mutations`: {bugs:?}");
 }
 
 /// The live values of an object, tombstones as `(del)`.

@@ -14,6 +14,7 @@ fn pops_across_a_stall() -> [String; 2] {
     world.machines.iter_mut().for_each(|machine| machine.slow_disk = (world.now + SECOND, 5 * SECOND));
     let first = world.ask_last(client, "LPOP jobs");
     world.mend().unwrap();
+    world.run_for(6 * SECOND);
     [first, world.ask_last(client, "LPOP jobs")]
 }
 

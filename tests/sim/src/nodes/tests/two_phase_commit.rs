@@ -200,6 +200,8 @@ fn a_batch_that_has_lost_a_read_lock_runs_again_and_writes_once() {
 fn a_write_in_doubt_stays_once_a_transaction_has_read_it() {
     check("11 10", &[(Mutation::UnchosenReadNotRewritten, "10 10")], || {
         let mut stage = Stage::new([0, 1]);
+        // After a round without a write the next one is classic, so its proposer stores the write at once.
+        assert_eq!(stage.ask(0, "SETNX $x 0"), "0");
         stage.hold(|_, it| matches!(it.kind, Accept | Replicate));
         assert_eq!(stage.ask(0, "INCR $x"), "-INDOUBT");
         stage.hold(|_, it| it.kind == Replicate);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::{Fingerprint, NodeId, PartitionId};
 use annulus_cluster::placement::route::{PartitionState, Routes};
 
@@ -25,6 +26,8 @@ pub(crate) struct Ring {
     pub successors: usize,
     /// Whether the others answer bundles of questions.
     pub has_bundles: bool,
+    /// Whether copies travel in batches, which may have conditional accepts.
+    pub has_write_batches: bool,
     /// Whether replicas report conflicts.
     pub knows_conflicts: bool,
     /// A removed member that still runs a version without those reports.
@@ -87,6 +90,14 @@ impl Routes for Ring {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::PurgeTimes | Feature::Paxos => true,
+            Feature::WriteBatches | Feature::ConditionalAccepts => self.has_write_batches,
+            _ => self.knows_conflicts,
+        }
     }
 
     fn reports_conflicts_to(&self, node: NodeId) -> bool {

@@ -40,6 +40,8 @@ pub(crate) struct ModelStore {
     pub is_in_memory: bool,
     /// Up to here everything that is not there was forgotten.
     pub floor: Clock,
+    /// The eviction horizon of a cache. Nothing is really evicted.
+    pub eviction_horizon: Option<Clock>,
     /// Others were told that there are no hints up to here.
     pub low: Clock,
     /// It has tombstones for a floor to take.
@@ -81,6 +83,7 @@ impl ModelStore {
             is_in_memory: false,
             is_of_other_core: false,
             floor: Clock::ZERO,
+            eviction_horizon: None,
             low: Clock::ZERO,
             has_forgettable: false,
             unwritten: None,
@@ -334,6 +337,18 @@ impl Store for ModelStore {
 
     fn raise_floor(&mut self, _: PartitionId, floor: Clock) {
         self.floor = self.floor.max(floor);
+    }
+
+    fn evicts(&self) -> bool {
+        self.eviction_horizon.is_some()
+    }
+
+    fn eviction_horizon(&self, _: PartitionId) -> Clock {
+        self.eviction_horizon.unwrap_or(Clock::ZERO)
+    }
+
+    fn raise_eviction_horizon(&mut self, _: PartitionId, horizon: Clock) {
+        self.eviction_horizon = self.eviction_horizon.map(|own| own.max(horizon));
     }
 
     fn has_forgettable(&self, _: PartitionId, _: Clock) -> bool {

@@ -1,0 +1,192 @@
+//! Conditional accepts: a CASPaxos round in one round trip. The proposer runs a command on its own copy of a key, and its
+//! write names the version that it has read, the *base*.
+//!
+//! ```text
+//! A: read the base, run the command, promise the ballot, hold the key
+//! A ── base, ballot, new object ──▶ B, C     each: has it just the base? Then it promises the ballot, and stores the object
+//! A ◀── stored, or refused ────────          after the first yes A stores its own copy; two copies commit
+//! ```
+//!
+//! With at most three replicas, A and any other are a majority. When B finds the base and promises the ballot, a majority has
+//! promised it and has reported the same version. That completes the prepare phase, so B may accept at once. From then on
+//! the write is an ordinary accept. If all others refuse, it is stored nowhere, and the command runs in a *classic* round,
+//! which has a prepare phase of its own.
+//!
+//! Safety rests on [`propose`], [`accept`] and [`accept_own`]. The other conditions only choose the commands that are
+//! likely to succeed, and keep the two kinds of rounds from leaving each other in doubt.
+//!
+//! Invariant: no node stores the object before two acceptors have promised its ballot while they had only its base (rule C2).
+
+use annulus_object::{Actor, Dot, ObjectView};
+
+use crate::base::feature::Feature;
+use crate::base::ids::{Fingerprint, Home, NodeId, PartitionId};
+use crate::bugs;
+use crate::coordinator::compose::WriteRef;
+use crate::coordinator::write_batches::COPY_BYTES_MAX;
+use crate::data_plane::event::{Key, Quorum};
+use crate::data_plane::event_context::EventContext;
+use crate::data_plane::versions::Versions;
+use crate::paxos::acceptor::{Grant, is_acceptor, promises_needed};
+use crate::paxos::unsynced::UnsyncedVersions;
+
+/// A command is sent only if every other replica has replied within this time and two round trips. Otherwise a node that is
+/// cut off would leave its commands in doubt, which a prepare phase refuses unsent (rule C8).
+const HEARD_US: u64 = 50_000;
+/// A key's rounds stay classic for this time and four round trips after another node has written it, or has tried to.
+const CONTENDED_US: u64 = 20_000;
+
+/// The version on which a command has run; `None` if the key is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Base(pub(crate) Option<Dot>);
+
+impl Base {
+    fn is_all_of(self, versions: &Versions) -> bool {
+        match self.0 {
+            Some(dot) => matches!(*versions.siblings, [only] if only.dot == dot),
+            None => versions.is_empty(),
+        }
+    }
+
+    /// Whether it is a plain write that this node could still lose (rule C3).
+    #[inline]
+    fn is_unsynced(self, context: &mut EventContext<'_>, key: &Key<'_>) -> bool {
+        if self.0.is_none_or(|dot| dot.actor == Actor::CLAIMS) || bugs::UNSYNCED_BASE_COUNTS.is_on() {
+            return false;
+        }
+        context.common.held.look_up(&*context.store, key);
+        !UnsyncedVersions::of(context.store, key, &context.common.held).is_empty()
+    }
+}
+
+/// Appends this node's object of a key, if a conditional accept is likely to succeed on it.
+pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, out: &mut Vec<u8>) -> bool {
+    let now_us = context.now.steady_us;
+    let heard_since_us = now_us.saturating_sub(HEARD_US + 2 * context.round_trip_us());
+    let is_heard = |replica: &NodeId| {
+        *replica == context.common.node
+            || context.common.latencies.has_replied(*replica, heard_since_us)
+            || bugs::CONDITIONAL_TO_SILENT_REPLICAS.is_on()
+    };
+    let replicas = context.routes.owners(key.partition);
+    applies(context, replicas, quorum)
+        && replicas.iter().all(is_heard)
+        && context.common.acceptor.is_free(key.hash, now_us)
+        && context.store.object_bytes(key) < COPY_BYTES_MAX
+        && context.store.object_at_once(Home::Owned(key.partition), key, out)
+}
+
+/// Whether this node and any other replica form the quorum. A cache's replica may have evicted the base by a horizon that
+/// only its reply to a prepare would bring (rule V1).
+#[inline]
+fn applies(context: &EventContext<'_>, replicas: &[NodeId], quorum: Quorum) -> bool {
+    replicas.len() == usize::from(quorum.n)
+        && (promises_needed(quorum).max(quorum.dw) == 2 || bugs::CONDITIONAL_WITHOUT_MAJORITY.is_on())
+        && replicas.contains(&context.common.node)
+        && context.routes.supports(Feature::ConditionalAccepts)
+        && !context.store.evicts()
+}
+
+/// Whether this node may take part in a conditional accept under a fingerprint (rule C7).
+#[inline]
+fn takes_part(context: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
+    let is_complete =
+        is_acceptor(context, partition, mark) && context.is_complete_replica(partition, context.common.node);
+    (is_complete || bugs::PARTIAL_REPLICA_SAYS_YES.is_on())
+        && !context.common.drain.includes(partition)
+        && !context.common.awaits_clocks
+        && context.refresh_fullness().is_none()
+}
+
+/// Takes a ballot for a write on this base, promises it and holds the key (rule C1). Returns `None` if the command needs a
+/// classic round.
+pub(crate) fn propose(
+    context: &mut EventContext<'_>,
+    write: &WriteRef<'_>,
+    base: Base,
+    quorum: Quorum,
+) -> Option<Grant> {
+    let key = &write.key;
+    let seen = write.context.expect("a client writes what it has read");
+    assert!(base.0.is_none_or(|dot| seen.covers(dot)), "a conditional accept replaces its base");
+    let state = context.routes.standing(key.partition);
+    let is_able = applies(context, context.routes.owners(key.partition), context.current_quorum(quorum))
+        && write.bytes() < COPY_BYTES_MAX
+        && context.common.limits.takes_value(write.wanted.value)
+        && !state.is_moving
+        && takes_part(context, key.partition, state.mark)
+        && context.can_propose();
+    if !is_able || !has_only(context, key, base) || base.is_unsynced(context, key) {
+        return None;
+    }
+    let common = &mut *context.common;
+    let promised = common.acceptor.promised_to(&*context.store, context.now.unix_ms, key.hash);
+    let above = (context.now.unix_ms, promised.max(seen.highest()));
+    let ballot = common.dots.stamp(context.store, above, (key.partition, true, state.lost_by), context.effects).ok()?;
+    let is_kept = context.store.keep_clock(ballot.clock) || bugs::CONDITIONAL_BALLOT_NOT_KEPT.is_on();
+    if !is_kept || !common.acceptor.hold(&*context.store, context.now.unix_ms, key.hash, ballot) {
+        return None;
+    }
+    Some(Grant { ballot, mark: state.mark, extended_until_us: None, queued_at: None, base: Some(base) })
+}
+
+/// Whether the base is this node's only version, in its replica and in its hints.
+#[inline]
+fn has_only(context: &mut EventContext<'_>, key: &Key<'_>, base: Base) -> bool {
+    if base.0.is_some_and(|dot| context.store.has_only(key, dot)) {
+        return true;
+    }
+    context.common.held.look_up(&*context.store, key);
+    base.is_all_of(&context.common.held.versions)
+}
+
+/// Decides on another node's conditional accept, and promises its ballot if this node is to store the object (rule C2).
+pub(crate) fn accept(
+    context: &mut EventContext<'_>,
+    (from, mark): (NodeId, Fingerprint),
+    key: &Key<'_>,
+    base: Base,
+    object: &[u8],
+) -> bool {
+    let Some(written) = ObjectView::checked_before(object).only_sibling().map(|only| only.dot) else { return false };
+    if written.actor != Actor::CLAIMS || !takes_part(context, key.partition, mark) {
+        return false;
+    }
+    let common = &mut *context.common;
+    common.held.look_up(&*context.store, key);
+    let versions = &common.held.versions;
+    // The context cannot stand in for the base: all Paxos writes share an actor, so it also covers those that it lacks.
+    let has_base = base.is_all_of(versions) || bugs::BASE_NOT_CHECKED.is_on();
+    if !has_base {
+        // The proposer sends an entry again if its connection has broken.
+        return Base(Some(written)).is_all_of(versions) && common.acceptor.has_accepted(key.hash, written.clock, from);
+    }
+    let is_above_all = written.clock > versions.context.highest().max(context.store.settled_to(key.partition));
+    let contended_until_us = contended_until_us(context);
+    is_above_all
+        && !base.is_unsynced(context, key)
+        && (context.store.keep_clock(written.clock) || bugs::CONDITIONAL_BALLOT_NOT_KEPT.is_on())
+        && context.common.acceptor.accept_if_free(
+            (&*context.store, context.now.unix_ms),
+            key.hash,
+            (written.clock, from),
+            contended_until_us,
+        )
+}
+
+/// Ends the proposer's hold after the first yes. Returns whether it may accept its own write (rule C6).
+pub(crate) fn accept_own(context: &mut EventContext<'_>, key: &Key<'_>, grant: Grant) -> bool {
+    let is_promised = context.common.acceptor.end_hold(key.hash, grant.ballot) || bugs::OWN_ACCEPT_UNCHECKED.is_on();
+    is_promised && is_acceptor(context, key.partition, grant.mark) && context.store.takes_hint(grant.ballot)
+}
+
+/// Keeps a key's rounds on this node classic for a while, because another node has one (rule C9).
+pub(crate) fn note_contention(context: &mut EventContext<'_>, hash: u128) {
+    let until_us = contended_until_us(context);
+    context.common.acceptor.note_contention(hash, until_us);
+}
+
+#[inline]
+fn contended_until_us(context: &EventContext<'_>) -> u64 {
+    context.now.steady_us + CONTENDED_US + 4 * context.round_trip_us()
+}

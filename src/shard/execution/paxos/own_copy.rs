@@ -1,0 +1,120 @@
+//! A round without a prepare phase: its commands run on this node's own copy of the key, and its write is a conditional
+//! accept. The other replicas take that only if they have the same version.
+//!
+//! The copy may be stale, so only a committed write proves the replies right. A batch that changes nothing, or needs more
+//! than one plain write, runs again in a classic round. So does one whose write all other replicas have refused.
+//!
+//! Invariant: a run on the own copy has no effect but through its write.
+
+use std::collections::VecDeque;
+
+use annulus_cluster::data_plane::effect::Reach;
+use annulus_engine::Disk;
+use annulus_object::{Dot, value};
+
+use super::preparation::needs_preparation;
+use super::{Round, WriteSet};
+use crate::bugs;
+use crate::commands::draft::Change;
+use crate::shard::core::Core;
+use crate::shard::execution::batch::CommitMode;
+use crate::shard::execution::merging::has_versions;
+use crate::shard::execution::object::{ReadObject, without_flushed};
+use crate::shard::execution::quorum::quorum;
+use crate::shard::execution::read_your_writes::is_cart;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::{Answers, Execution};
+
+/// The write of a larger command would not fit a conditional accept, so the command would run twice.
+const COMMAND_BYTES_MAX: usize = 15 << 10;
+
+/// The version of this node's copy on which a round has run; `None` if the key is unknown.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OwnCopy(pub(super) Option<Dot>);
+
+/// Whether a batch has only ordinary commands. A key that is served when cut off has to learn of that before it is written.
+fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
+    let is_plain = |task: &Task| {
+        let is_short = task.command().is_some_and(|command| command.bytes() < COMMAND_BYTES_MAX);
+        matches!(task.job, Job::Run(_)) && is_short && !task.is_solo && !task.is_long
+    };
+    let Some(first) = tasks[0].command() else { return false };
+    tasks.iter().all(is_plain) && !is_cart(core, &first.policy) && !core.serves_cut_off(&first.policy)
+}
+
+/// Whether an object is empty, or has one version that needs no other key and no other round.
+fn is_self_contained(object: &ReadObject<'_>) -> bool {
+    let needs_more = |stored| value::is_intent(stored) || value::is_paged(stored) || value::is_deferred(stored);
+    object.encoded().is_empty()
+        || object.only_sibling().is_some_and(|only| !only.value.is_some_and(needs_more)) && !has_versions(object)
+}
+
+impl<D: Disk> Execution<D> {
+    /// Runs a batch on this node's copy, and sends its write. Returns the batch if it needs a prepare phase.
+    pub(super) fn try_on_own_copy(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        hash: u128,
+        tasks: VecDeque<Task>,
+    ) -> Result<(), VecDeque<Task>> {
+        if !is_ordinary(core, &tasks) {
+            return Err(tasks);
+        }
+        let target = tasks[0].target();
+        let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.asker, target.policy)) else {
+            return Err(tasks);
+        };
+        let own = self.own_write(core, target.asker.client, hash);
+        let unflushed = without_flushed(&bytes, core.cluster.view.dead);
+        let object = ReadObject::new(&unflushed, core.now.unix_ms);
+        let has_own_write = own.is_none_or(|own| object.covers(own.dot));
+        let result = if has_own_write && is_self_contained(&object) {
+            self.run_on_own_copy(core, answers, Round::new(hash, tasks, CommitMode::Paxos), object)
+        } else {
+            Err(tasks)
+        };
+        self.replication.reuse_buffer(bytes);
+        result
+    }
+
+    fn run_on_own_copy(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        object: ReadObject<'_>,
+    ) -> Result<(), VecDeque<Task>> {
+        let lookups = (core.hits, core.misses);
+        core.start_timing();
+        round.own_copy = Some(OwnCopy(object.latest()));
+        match self.run_batch(core, &mut round, object) {
+            Ok(mut write_set) if is_one_write(core, &round, &object, &write_set) => {
+                self.encode(core, &mut round, &object, &mut write_set, None);
+                self.commit(core, answers, round, &object, Reach::Nodes, write_set);
+                Ok(())
+            }
+            Ok(_) if bugs::STALE_COPY_ANSWERS.is_on() => {
+                self.on_committed(core, answers, round, None);
+                Ok(())
+            }
+            Ok(_) | Err(_) => {
+                (core.hits, core.misses) = lookups;
+                Err(round.tasks)
+            }
+        }
+    }
+}
+
+/// Whether a batch's result is a change that one write commits.
+fn is_one_write(core: &Core, round: &Round, object: &ReadObject<'_>, write_set: &WriteSet) -> bool {
+    let writes = match write_set.change {
+        Change::None => false,
+        Change::Delete => object.has_value_to_delete(),
+        Change::Set { .. } | Change::Expiry(_) | Change::SetAndDelete => true,
+    };
+    writes
+        && round.checkpoint.is_none()
+        && round.long_reply.is_none()
+        && !needs_preparation(core, round, object, &write_set.change)
+}

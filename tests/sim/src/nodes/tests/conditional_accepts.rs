@@ -1,0 +1,59 @@
+//! Commands that run on their node's own copy. The cluster crate's tests have the rules of the protocol.
+
+use annulus::node::telemetry::metrics::Metric;
+
+use super::connections::Client;
+use super::interception::MessageKind::{Prepare, Replicate};
+use super::scripted::cluster;
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::World;
+
+/// Three nodes whose start no longer pushes ballots ahead.
+fn settled_cluster(cores: u16) -> (World, [Client; 3]) {
+    let (mut world, clients) = cluster(cores);
+    world.run_for(5 * SECOND);
+    (world, clients)
+}
+
+/// Sends a command, and lets so little time pass that the other replicas do not count as silent afterwards (rule C8).
+fn ask_briskly(world: &mut World, client: Client, command: &str) -> String {
+    world.say(client, command);
+    let reply = world.receive(client, 1).remove(0);
+    world.run_for(5 * MILLISECOND);
+    reply
+}
+
+#[test]
+fn uncontended_writes_need_no_prepare() {
+    let (mut world, clients) = settled_cluster(2);
+    for (node, client) in clients.into_iter().enumerate() {
+        assert_eq!(ask_briskly(&mut world, client, &format!("SET {{{node}}}s 1")), "+OK");
+        world.hold(|message| message.kind == Prepare);
+        let commands = "INCR $s; HSET $h f v; RPUSH $l a; LPOP $l; SET $lock me NX PX 900; DEL $lock";
+        for (command, reply) in commands.split("; ").zip([":2", ":1", ":1", "$1 a", "+OK", ":1"]) {
+            assert_eq!(
+                ask_briskly(&mut world, client, &command.replace('$', &format!("{{{node}}}"))),
+                reply,
+                "{command}"
+            );
+        }
+    }
+    assert_eq!(world.node(0).metrics.sum(Metric::ClaimsAgain), 0);
+}
+
+/// The reply to a command through node 0, which alone lacks the last SET of its key.
+fn reply_beside_stale_copy(command: &str) -> String {
+    let (mut world, [stale, other, _]) = settled_cluster(1);
+    assert_eq!(ask_briskly(&mut world, stale, "SET k 1"), "+OK");
+    world.hold(|message| message.kind == Replicate && message.to == 0);
+    assert_eq!(ask_briskly(&mut world, other, "SET k 5"), "+OK");
+    ask_briskly(&mut world, stale, command)
+}
+
+#[test]
+fn a_stale_copy_decides_no_reply() {
+    assert_eq!(reply_beside_stale_copy("INCR k"), ":6");
+    assert_eq!(reply_beside_stale_copy("SET k 7 IFEQ 5"), "+OK");
+    let _on = annulus::deliberate_bug("stale-copy-answers").unwrap().switch_on();
+    assert_eq!(reply_beside_stale_copy("SET k 7 IFEQ 5"), "$-1");
+}
