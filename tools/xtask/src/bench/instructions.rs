@@ -67,7 +67,7 @@ const GROUPS: [Group; 3] = [
         flags: "--durability memory",
         functions: &[ON_RECEIVED],
         left_out: &[],
-        cases: &[SET, GET, INCR, HSET, MGET, EVAL, EVAL_THREE_KEYS],
+        cases: &[SET, GET, INCR, HSET, MGET, EVAL],
         tolerance: 1.02,
     },
     Group {
@@ -76,7 +76,7 @@ const GROUPS: [Group; 3] = [
         flags: "--durability sync",
         functions: DURABLE_WORK,
         left_out: TICKS,
-        cases: &[SET],
+        cases: &[SET, EVAL_THREE_KEYS],
         tolerance: 1.1,
     },
     Group {
@@ -172,13 +172,18 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
     let control = |option| shell::output(shell::command("callgrind_control", &[option]).args(&ids));
     let (mut counts, mut unseen) = (Vec::new(), group.functions.to_vec());
     for (dump, (name, case)) in (1..).zip(group.cases) {
-        let send = |port| send(port, case).map_err(|error| format!("{case}: {error}"));
+        // Anti-entropy and probes send frames too, so the pass with the fewest counts.
+        let mut frames = u64::MAX;
+        let mut send = |port| {
+            let before = frames_sent(&ports)?;
+            send(port, case).map_err(|error| format!("{case}: {error}"))?;
+            frames = frames.min(frames_sent(&ports)? - before);
+            Ok::<(), String>(())
+        };
         // These passes create the keys, and give them a version from every node.
         ports.iter().try_for_each(|port| send(*port))?;
         control("--zero")?;
-        let frames_before = frames_sent(&ports)?;
         send(ports[0])?;
-        let frames = frames_sent(&ports)? - frames_before;
         control("--dump")?;
         let name = format!("{}{name}", group.prefix);
         let mut total = 0;
