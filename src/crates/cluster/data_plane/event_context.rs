@@ -342,10 +342,11 @@ impl<'a> EventContext<'a> {
 
     /// Encodes a message with its partition's eviction horizon.
     pub(crate) fn encode_with(&mut self, header: &Header, message: &Message<'_>) -> Span {
-        let span = self.effects.write(|out| match self.routes.supports(Feature::PurgeTimes) {
-            true => message.encode(header, out),
-            false => message.without_ends(&mut Vec::new()).encode(header, out),
-        });
+        let span = if self.routes.supports(Feature::PurgeTimes) {
+            self.effects.write(|out| message.encode(header, out))
+        } else {
+            self.effects.write(|out| message.without_ends(&mut Vec::new()).encode(header, out))
+        };
         debug_assert!(
             Unverified::new(self.effects.bytes(&span)).check(usize::MAX).is_ok(),
             "the other side would drop what it cannot read: {message:?}"

@@ -1,5 +1,7 @@
 //! A write's reaction to nodes that are suspected or cut off.
 
+use smallvec::SmallVec;
+
 use super::{Phase, Put};
 use crate::base::ids::{NodeId, PartitionId};
 use crate::coordinator::read_resolver::Nodes;
@@ -11,9 +13,12 @@ use crate::data_plane::quorum::Verdict;
 impl Put {
     /// The nodes whose replies are outstanding.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, PartitionId)> {
-        let read = self.gathered.waiting().filter(|_| self.phase == Phase::Gathering);
-        let written = self.copies.awaited().filter(|_| matches!(self.phase, Phase::Proposing | Phase::Copying));
-        read.chain(written).map(|node| (node, self.partition))
+        let nodes: SmallVec<[NodeId; 4]> = match self.phase {
+            Phase::Gathering => self.gathered.waiting().collect(),
+            Phase::Proposing | Phase::Copying => self.copies.awaited().collect(),
+            Phase::Done | Phase::Queued | Phase::Loading | Phase::Waiting => SmallVec::new(),
+        };
+        nodes.into_iter().map(|node| (node, self.partition))
     }
 
     /// Returns true if the write's timer should fire now.
