@@ -5,7 +5,9 @@
 //!
 //! On three durable nodes, the handling of disk completions and the end of each event-loop iteration count too, on all
 //! nodes. Ticks and TLS do not. Pings, hedged reads and the sizes of group commits depend on time, so these counts vary more.
-//! There the frames that the nodes send each other are counted too, for 1,000 requests.
+//!
+//! The frames that three nodes send each other for 1,000 requests are counted without Callgrind. Under it a pass takes so
+//! long that pings and anti-entropy send more frames than the requests do.
 
 use super::process::Scratch;
 use super::scrape::Page;
@@ -13,6 +15,7 @@ use super::{absolute, server, wire};
 use crate::shell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 use support::process::Process;
 use support::resp::{Client, encode};
@@ -21,6 +24,7 @@ const STORED: &str = "benches/instructions.json";
 const ON_RECEIVED: &str = "annulus::shard::Shard<D>::on_received";
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
+const FRAME_PASSES: usize = 5;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The name of a count, and its command. A `#` stands for the key's number, and `VALUE` for 100 bytes.
@@ -98,6 +102,9 @@ pub(crate) struct Arguments {
     /// Store the counts in benches/instructions.json
     #[arg(long)]
     store: bool,
+    /// Make only the counts with these names, such as 3-node-SET; a GET needs its SET
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "store")]
+    only: Vec<String>,
 }
 
 /// Fails if a request has become dearer.
@@ -116,8 +123,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
     let stored: BTreeMap<&str, u64> = serde_json::from_str(&text).map_err(|error| failed(&error))?;
     let (mut counts, mut dearer) = (BTreeMap::new(), Vec::new());
+    if let Some(unknown) = arguments.only.iter().find(|name| !stored.contains_key(name.as_str())) {
+        return Err(format!("{STORED} has no count {unknown}"));
+    }
     for group in &GROUPS {
-        for (name, count) in count(&program, group)? {
+        let named = group.cases.iter().map(|(name, command)| (format!("{}{name}", group.prefix), *command));
+        let cases: Vec<_> = named.filter(|(name, _)| arguments.only.is_empty() || arguments.only.contains(name)).collect();
+        if cases.is_empty() {
+            continue;
+        }
+        let mut measured = count_instructions(&program, group, &cases)?;
+        if group.nodes > 1 {
+            measured.extend(count_frames(&program, group, &cases)?);
+        }
+        for (name, count) in measured {
             let ratio = stored.get(&*name).map(|stored| count as f64 / *stored as f64);
             let beside = ratio.map_or("no stored value".into(), |ratio| format!("{ratio:.3} of the stored value"));
             println!("{name:26}{count:>8}, {beside}");
@@ -131,65 +150,93 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     if dearer.is_empty() { Ok(()) } else { Err(format!("dearer now: {}; --store accepts that", dearer.join(", "))) }
 }
 
-/// Starts a node under Callgrind, which writes its profiles to `profile` with their numbers as extensions.
-fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path) -> Result<Process, String> {
+/// The running nodes of a group.
+struct Nodes {
+    processes: Vec<Process>,
+    ports: Vec<u16>,
+    /// Declared after the processes, so that it is removed after they have ended.
+    scratch: Scratch,
+}
+
+impl Nodes {
+    /// Starts the nodes, and waits until they serve. `launch` makes the command of a node from the stem of its files.
+    fn start(group: &Group, launch: impl Fn(&Path) -> Command) -> Result<Self, String> {
+        let scratch = Scratch::create(&absolute(shell::target())?, "bench-data")?;
+        let ports = server::ports(server::free_port(server::PORTS.start)?, group.nodes).collect();
+        let mut nodes = Self { processes: Vec::new(), ports, scratch };
+        for &port in &nodes.ports {
+            let stem = nodes.stem(port);
+            nodes.processes.push(spawn(launch(&stem), group, &nodes.ports, port, &stem)?);
+        }
+        let began = Instant::now();
+        let is_safe = |status: String| group.nodes == 1 || status.lines().any(|line| line.starts_with("SAFE."));
+        for (node, port) in nodes.processes.iter_mut().zip(&nodes.ports) {
+            while !wire::ask(*port, &["DYN.ADMIN", "STATUS"], DEADLINE).is_ok_and(is_safe) {
+                node.check_alive()?;
+                if began.elapsed() > DEADLINE {
+                    return Err(node.failure("does not start"));
+                }
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// The path of a node's files, without an extension.
+    fn stem(&self, port: u16) -> PathBuf {
+        self.scratch.path().join(port.to_string())
+    }
+
+    /// Creates the keys of a case, and gives them a version from every node.
+    fn prepare(&self, command: &str) -> Result<(), String> {
+        self.ports.iter().try_for_each(|port| send(*port, command))
+    }
+
+    fn check_alive(&mut self) -> Result<(), String> {
+        self.processes.iter_mut().try_for_each(Process::check_alive)
+    }
+}
+
+/// Appends the arguments of a node to the command that runs the server, and starts it.
+fn spawn(mut node: Command, group: &Group, ports: &[u16], port: u16, stem: &Path) -> Result<Process, String> {
+    node.args(format!("serve --cores 1 --listen 127.0.0.1:{port} {}", group.flags).split(' '));
+    node.args(["--http", &format!("127.0.0.1:{}", port + server::METRICS_OFFSET)]);
+    node.arg("--data").arg(stem.with_extension("data"));
+    if group.nodes > 1 {
+        let secret = stem.with_extension("secret");
+        server::write_secret(&secret)?;
+        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        node.args(["--unpinned", "--seeds", &seeds.join(",")]).arg("--secret-file").arg(secret);
+    }
+    Process::spawn_logged(node, "annulus", &stem.with_extension("log"))
+}
+
+/// Runs a program under Callgrind, which writes its profiles to `stem` with their numbers as extensions.
+fn under_callgrind(program: &Path, group: &Group, stem: &Path) -> Command {
     let mut valgrind = shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes"]);
     valgrind.args(group.functions.iter().chain(group.left_out).map(|function| format!("--toggle-collect={function}")));
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
-    valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
-    valgrind.args(format!("serve --cores 1 --listen 127.0.0.1:{port} {}", group.flags).split(' '));
-    valgrind.args(["--http", &format!("127.0.0.1:{}", port + server::METRICS_OFFSET)]);
-    valgrind.arg("--data").arg(profile.with_extension("data"));
-    if group.nodes > 1 {
-        let secret = profile.with_extension("secret");
-        server::write_secret(&secret)?;
-        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        valgrind.args(["--unpinned", "--seeds", &seeds.join(",")]).arg("--secret-file").arg(secret);
-    }
-    Process::spawn_logged(valgrind, "annulus", &profile.with_extension("log"))
+    valgrind.arg(format!("--callgrind-out-file={}", stem.display())).arg(program);
+    valgrind
 }
 
 /// Leaves the profile of each case and node in the target directory, for `callgrind_annotate`.
-fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
-    let target = absolute(shell::target())?;
-    let scratch = Scratch::create(&target, "bench-data")?;
-    let ports: Vec<u16> = server::ports(server::free_port(server::PORTS.start)?, group.nodes).collect();
-    let profiles: Vec<PathBuf> = ports.iter().map(|port| scratch.path().join(port.to_string())).collect();
-    let spawned = ports.iter().zip(&profiles).map(|(port, profile)| spawn(program, group, &ports, *port, profile));
-    let (mut nodes, began) = (spawned.collect::<Result<Vec<_>, _>>()?, Instant::now());
-    let is_safe = |status: String| group.nodes == 1 || status.lines().any(|line| line.starts_with("SAFE."));
-    for (node, port) in nodes.iter_mut().zip(&ports) {
-        while !wire::ask(*port, &["DYN.ADMIN", "STATUS"], DEADLINE).is_ok_and(is_safe) {
-            node.check_alive()?;
-            if began.elapsed() > DEADLINE {
-                return Err(node.failure("does not start"));
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-    let ids: Vec<String> = nodes.iter().map(|node| node.id().to_string()).collect();
+fn count_instructions(program: &Path, group: &Group, cases: &[(String, &str)]) -> Result<Vec<(String, u64)>, String> {
+    let mut nodes = Nodes::start(group, |stem| under_callgrind(program, group, stem))?;
+    let ids: Vec<String> = nodes.processes.iter().map(|node| node.id().to_string()).collect();
     let control = |option| shell::output(shell::command("callgrind_control", &[option]).args(&ids));
-    let (mut counts, mut unseen) = (Vec::new(), group.functions.to_vec());
-    for (dump, (name, case)) in (1..).zip(group.cases) {
-        // Anti-entropy and probes send frames too, so the pass with the fewest counts.
-        let mut frames = u64::MAX;
-        let mut send = |port| {
-            let before = frames_sent(&ports)?;
-            send(port, case).map_err(|error| format!("{case}: {error}"))?;
-            frames = frames.min(frames_sent(&ports)? - before);
-            Ok::<(), String>(())
-        };
-        // These passes create the keys, and give them a version from every node.
-        ports.iter().try_for_each(|port| send(*port))?;
+    let mut counts = Vec::new();
+    let mut unseen = group.functions.to_vec();
+    for (dump, (name, command)) in (1..).zip(cases) {
+        nodes.prepare(command)?;
         control("--zero")?;
-        send(ports[0])?;
+        send(nodes.ports[0], command)?;
         control("--dump")?;
-        let name = format!("{}{name}", group.prefix);
         let mut total = 0;
-        for (node, profile) in profiles.iter().enumerate() {
-            let kept = target.join(format!("callgrind.{name}.{node}"));
-            let text = std::fs::rename(profile.with_extension(dump.to_string()), &kept)
+        for (node, port) in nodes.ports.iter().enumerate() {
+            let kept = shell::target().join(format!("callgrind.{name}.{node}"));
+            let text = std::fs::rename(nodes.stem(*port).with_extension(dump.to_string()), &kept)
                 .and_then(|()| std::fs::read_to_string(&kept));
             let text = text.map_err(|error| format!("{}: {error}", kept.display()))?;
             unseen.retain(|function| !text.contains(function));
@@ -199,14 +246,30 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
             return Err("nothing was counted: has the program no Shard::on_received?".into());
         }
         counts.push((name.clone(), total / KEYS as u64));
-        if group.nodes > 1 {
-            counts.push((format!("{name}-frames"), frames * 1000 / KEYS as u64));
-        }
     }
     if !unseen.is_empty() {
         return Err(format!("not counted, perhaps renamed or inlined: {}", unseen.join(", ")));
     }
-    nodes.iter_mut().try_for_each(Process::check_alive).map(|()| counts)
+    nodes.check_alive()?;
+    Ok(counts)
+}
+
+/// Counts frames of every kind. A new cluster also compares its replicas, so the pass with the fewest frames counts.
+fn count_frames(program: &Path, group: &Group, cases: &[(String, &str)]) -> Result<Vec<(String, u64)>, String> {
+    let mut nodes = Nodes::start(group, |_| Command::new(program))?;
+    let mut counts = Vec::new();
+    for (name, command) in cases {
+        nodes.prepare(command)?;
+        let mut fewest = u64::MAX;
+        for _ in 0..FRAME_PASSES {
+            let before = frames_sent(&nodes.ports)?;
+            send(nodes.ports[0], command)?;
+            fewest = fewest.min(frames_sent(&nodes.ports)? - before);
+        }
+        counts.push((format!("{name}-frames"), fewest * 1000 / KEYS as u64));
+    }
+    nodes.check_alive()?;
+    Ok(counts)
 }
 
 /// The frames that all nodes have sent so far.
@@ -215,7 +278,11 @@ fn frames_sent(ports: &[u16]) -> Result<u64, String> {
 }
 
 /// Sends a case once for each key, and awaits each pipeline's replies.
-fn send(port: u16, case: &str) -> Result<(), Box<dyn std::error::Error>> {
+fn send(port: u16, case: &str) -> Result<(), String> {
+    send_pipelines(port, case).map_err(|error| format!("{case}: {error}"))
+}
+
+fn send_pipelines(port: u16, case: &str) -> Result<(), Box<dyn std::error::Error>> {
     let mut client = Client::try_connect(port)?;
     client.set_timeout(DEADLINE);
     let case = case.replace("VALUE", &"x".repeat(100));
