@@ -32,8 +32,9 @@ pub struct Context {
 
 /// Implemented by hand so that `clone_from` reuses the allocation.
 impl Clone for Context {
+    #[inline]
     fn clone(&self) -> Context {
-        Context { floor: self.floor, entries: self.entries.clone() }
+        Context { floor: self.floor, entries: SmallVec::from_slice(&self.entries) }
     }
 
     fn clone_from(&mut self, source: &Context) {
@@ -122,10 +123,11 @@ impl Context {
             return;
         }
         // Most contexts are built in order.
-        if self.entries.last().is_none_or(|(last, _)| *last < dot.actor) {
-            return self.entries.push((dot.actor, dot.clock));
+        match self.entries.last_mut() {
+            Some((last, clock)) if *last == dot.actor => *clock = dot.clock.max(*clock),
+            Some((last, _)) if *last > dot.actor => self.insert_in_order(dot),
+            _ => self.entries.push((dot.actor, dot.clock)),
         }
-        self.insert_in_order(dot);
     }
 
     fn insert_in_order(&mut self, dot: Dot) {
@@ -191,15 +193,15 @@ impl Context {
     }
 
     /// Appends floor, count and entries, all little endian. Asserts [`Context::fits`].
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        assert!(self.fits(), "a merge checks the number of entries");
-        out.reserve(self.encoded_bytes());
+        let entries = self.entries();
+        assert!(entries.len() <= CONTEXT_ENTRIES_MAX, "a merge checks the number of entries");
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&self.floor.raw().to_le_bytes());
-        header[8..].copy_from_slice(&(self.entries.len() as u32).to_le_bytes());
+        header[8..].copy_from_slice(&(entries.len() as u32).to_le_bytes());
         out.extend_from_slice(&header);
-        for (actor, clock) in &self.entries {
+        for (actor, clock) in entries {
             out.extend_from_slice([actor.raw(), clock.raw()].map(u64::to_le_bytes).as_flattened());
         }
     }

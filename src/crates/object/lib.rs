@@ -43,7 +43,7 @@ pub use dot::{Actor, Clock, Dot, HybridClock};
 pub use key_map::{BuildPassThrough, KeyMap, PassThrough};
 pub use object::{Comparison, Object, Sibling};
 pub use request::{Fullness, Key, Write, core_among};
-pub use view::{ContextView, ObjectView, SiblingRef, Version, encode_object, shown};
+pub use view::{ContextView, ObjectView, SiblingRef, Version, encode_object, encode_single, shown};
 
 /// Why bytes are not a valid encoding of a context or an object. Nothing was changed; the caller drops the bytes and
 /// reports their source.

@@ -151,6 +151,16 @@ pub fn switch_on_by_name(name: &str) -> bool {
     bug.is_some()
 }
 
+/// Whether any deliberate bug is on, on this thread. An assertion that compares two code paths does not hold then.
+#[must_use]
+pub fn is_any_on() -> bool {
+    #[cfg(feature = "mutations")]
+    if switch::ON.get().is_some() {
+        return true;
+    }
+    Bug::current().is_some()
+}
+
 /// Whether a deliberate bug is on, on this thread.
 #[cfg(all(feature = "mutations", debug_assertions))]
 #[inline]

@@ -285,6 +285,7 @@ impl<'a> ContextView<'a> {
 
     /// The largest clock in the set; [`Clock::ZERO`] if it is empty.
     #[must_use]
+    #[inline]
     pub fn highest(self) -> Clock {
         self.entries().map(|(_, clock)| clock).fold(self.floor, Clock::max)
     }
@@ -356,12 +357,12 @@ impl<'a> ObjectView<'a> {
 
     /// A view of an object that fills `bytes`, which were validated on arrival. Panics if the header is malformed.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn checked_before(bytes: &'a [u8]) -> ObjectView<'a> {
         debug_assert!(ObjectView::check(bytes).is_ok());
         let mut reader = Reader::new(&bytes[1..]);
-        let parts = ContextView::split(&mut reader).and_then(|context| Ok((context, reader.u32()?)));
-        let (context, count) = parts.expect("the object was checked");
+        let Ok(context) = ContextView::split(&mut reader) else { panic!("the context was checked") };
+        let Ok(count) = reader.u32() else { panic!("the object was checked") };
         ObjectView { bytes, context, count }
     }
 
@@ -375,14 +376,24 @@ impl<'a> ObjectView<'a> {
     #[must_use]
     #[inline]
     pub fn latest(self) -> Option<SiblingRef<'a>> {
+        if self.count == 1 { self.only_sibling() } else { self.last_of_many() }
+    }
+
+    #[inline(never)]
+    fn last_of_many(self) -> Option<SiblingRef<'a>> {
         self.siblings().last()
     }
 
     /// The sibling, if there is exactly one.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn only_sibling(self) -> Option<SiblingRef<'a>> {
-        if self.count == 1 { self.siblings().next() } else { None }
+        if self.count != 1 {
+            return None;
+        }
+        let mut reader = Reader::new(self.encoded_siblings());
+        let Ok((only, _)) = split_sibling(&mut reader) else { panic!("the sibling was checked") };
+        Some(only)
     }
 
     /// Whether a sibling's value was made by an earlier write than the sibling.
@@ -417,17 +428,20 @@ impl<'a> ObjectView<'a> {
     /// The live versions, sorted by dot.
     #[inline]
     pub fn siblings(self) -> impl ExactSizeIterator<Item = SiblingRef<'a>> {
-        let siblings = &self.bytes[1 + self.context.bytes.len() + 4..];
-        let mut reader = Reader::new(siblings);
+        let mut reader = Reader::new(self.encoded_siblings());
         (0..self.count as usize).map(move |_| split_sibling(&mut reader).expect("siblings were checked").0)
+    }
+
+    #[inline(always)]
+    fn encoded_siblings(self) -> &'a [u8] {
+        &self.bytes[1 + self.context.bytes.len() + 4..]
     }
 }
 
 /// Takes a sibling and its flags from the reader, without checking that its fields agree.
 #[inline(always)]
 fn split_sibling<'a>(reader: &mut Reader<'a>) -> Result<(SiblingRef<'a>, u8), DecodeError> {
-    let head = reader.array::<SIBLING_BYTES_MIN>()?;
-    let head = &mut Reader::new(&head);
+    let head = &mut Reader::new(reader.take(SIBLING_BYTES_MIN)?);
     let dot = Dot::new(read_clock(head)?, Actor::from_raw(head.u64()?));
     let (expires_at_ms, flags, value_bytes) = (head.u64()?, head.u8()?, head.u32()?);
     let value_dot = match flags & HAS_VALUE_DOT {
@@ -517,6 +531,16 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
     out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
 }
 
+/// As [`encode_object`], for one sibling.
+#[inline(always)]
+pub fn encode_single(context: &Context, only: SiblingRef<'_>, out: &mut Vec<u8>) {
+    assert!(context.covers(only.dot), "siblings are in context");
+    out.push(format_of(&only));
+    context.encode(out);
+    out.extend_from_slice(&1_u32.to_le_bytes());
+    encode_sibling(only, out);
+}
+
 #[inline(always)]
 fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     let value = sibling.value.unwrap_or_default();
@@ -537,8 +561,7 @@ fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&head);
     if let Some(made) = sibling.value_dot {
         assert!(sibling.dot.may_touch(made), "a value was there before it was touched");
-        out.extend_from_slice(&made.clock.raw().to_le_bytes());
-        out.extend_from_slice(&made.actor.raw().to_le_bytes());
+        out.extend_from_slice([made.clock.raw(), made.actor.raw()].map(u64::to_le_bytes).as_flattened());
     }
     if ends != 0 {
         out.extend_from_slice(&sibling.ends_at_ms.to_le_bytes());
