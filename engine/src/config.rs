@@ -74,6 +74,7 @@ impl Config {
     }
 
     /// Length of a segment of an instance.
+    #[inline(always)]
     pub fn segment_bytes(&self, instance: u8) -> u64 {
         let limits = &self.limits;
         let eighth = (self.hot_log_bytes / 8).next_multiple_of(4096);

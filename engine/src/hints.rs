@@ -131,7 +131,11 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Visits the nodes for which a hint of `key` is stored, ascending.
+    #[inline(always)]
     pub fn hinted_for(&self, key: &Key<'_>, mut visit: impl FnMut(u64)) {
+        if self.hints.by_target.is_empty() {
+            return;
+        }
         for target in self.hints.by_target.keys() {
             let hint = self.hint_key(key, *target).expect("the target has a partition");
             if self.has_hint(&hint) {
@@ -140,6 +144,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    #[inline(never)]
     fn has_hint(&self, hint: &Key<'_>) -> bool {
         let is_pending = self.pending.get(hint.hash).is_some() || self.waiting_merges.is_waiting(hint.hash);
         is_pending || self.keydir.index.get(hint.partition, IndexHash::of(hint.hash)).is_some()

@@ -130,6 +130,18 @@ impl Index {
         old.map(PackedEntry::unpack)
     }
 
+    /// Stores `entry` if the key's entry has the same flags and actor, and a lower clock. Returns the one that it replaced.
+    #[inline(always)]
+    pub(crate) fn advance_to(&mut self, partition: u16, entry: Entry) -> Option<Entry> {
+        let slot = self.table_mut(partition).table.get_mut(entry.hash)?;
+        let old = slot.unpack();
+        if old.flags != entry.flags || old.actor_slot != entry.actor_slot || old.clock >= entry.clock {
+            return None;
+        }
+        *slot = entry.pack();
+        Some(old)
+    }
+
     /// Removes the entry of `hash` and returns it.
     pub fn remove(&mut self, partition: u16, hash: IndexHash) -> Option<Entry> {
         let of = self.table_mut(partition);
@@ -285,12 +297,12 @@ impl Index {
         self.slot_bytes + self.tables.capacity() * size_of::<PartitionTable>()
     }
 
-    #[inline]
+    #[inline(always)]
     fn table(&self, partition: u16) -> &PartitionTable {
         self.tables.get(self.partitions.slot(partition)).expect("the partition is this core's")
     }
 
-    #[inline]
+    #[inline(always)]
     fn table_mut(&mut self, partition: u16) -> &mut PartitionTable {
         self.tables.get_mut(self.partitions.slot(partition)).expect("the partition is this core's")
     }

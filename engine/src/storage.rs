@@ -55,7 +55,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Stores a key's new record and makes it visible. Returns the commit that the reply has to wait for.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn store_record(
         &mut self,
         key: &Key<'_>,
@@ -111,6 +111,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// As [`Engine::stored_record`], for durable state only. The record cache is used only if the full `hash` is given.
+    #[inline(always)]
     pub(crate) fn indexed_record<'a>(
         &'a mut self,
         (partition, entry): (u16, &Entry),
@@ -153,7 +154,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The memory at which an entry's record begins, if it needs no disk read. The record may lack its header.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn record_memory(&self, entry: &Entry) -> Option<&[u8]> {
         if self.is_memory() {
             return Some(self.memory_store.memory(entry.place.raw()));
@@ -161,7 +162,7 @@ impl<D: Disk> Engine<D> {
         self.bytes_in_log_cache(entry)
     }
 
-    #[inline]
+    #[inline(always)]
     fn bytes_in_log_cache(&self, entry: &Entry) -> Option<&[u8]> {
         let segment = (!entry.place.is_cold()).then(|| self.wal.segments.get(entry.place.file))?;
         self.caches.log.bytes(&segment.log_cache, entry.place.offset()).map(|(bytes, _)| bytes)
@@ -259,13 +260,13 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Accounts for an entry added to the index, in its segment or partition.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn gained(&mut self, partition: u16, entry: &Entry) {
         gained(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
 
     /// Accounts for an entry removed from the index, in its segment or partition.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lost(&mut self, partition: u16, entry: &Entry) {
         lost(&mut self.wal.segments, &mut self.partition_files, partition, entry);
     }
@@ -337,6 +338,7 @@ pub(crate) fn file_use<F>(segments: &Segments<F>, files: &PartitionFiles<F>, par
 }
 
 /// As [`Engine::gained`], for callers that borrow the engine's fields separately.
+#[inline(always)]
 pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
     if entry.place.is_cold() {
         files.set_mut(partition).gained(entry.live_class());
@@ -346,6 +348,7 @@ pub(crate) fn gained<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F
 }
 
 /// As [`Engine::lost`], for callers that borrow the engine's fields separately.
+#[inline(always)]
 fn lost<F>(segments: &mut Segments<F>, files: &mut PartitionFiles<F>, partition: u16, entry: &Entry) {
     if entry.place.is_cold() {
         files.set_mut(partition).lost(entry.live_class());

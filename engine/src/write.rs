@@ -222,6 +222,7 @@ impl<D: Disk> Engine<D> {
 
     /// Checks for disk space. Values leave a quarter of a segment for deletes. Deletes leave the last blocks for frames
     /// that only advance the log tail, without which flushed segments could not be freed.
+    #[inline(always)]
     fn check_disk_room(&self, frees: bool) -> Result<(), Refusal> {
         let takes_writes = self.disk_state.level < DiskLevel::NoWrites;
         if !takes_writes && !frees {
@@ -235,6 +236,13 @@ impl<D: Disk> Engine<D> {
         if !is_full && (!is_near || log.is_fresh() || self.disk_state.is_failing) {
             return Ok(());
         }
+        self.check_last_room(frees, is_full)
+    }
+
+    /// As [`Engine::check_disk_room`], on a disk that is full or nearly so.
+    #[cold]
+    fn check_last_room(&self, frees: bool, is_full: bool) -> Result<(), Refusal> {
+        let log = &self.wal.instances[usize::from(SMALL)];
         let quarter = self.config.segment_bytes(SMALL) / 4;
         let frame = self.config.limits.frame_bytes_max as u64;
         let kept_for_deletes = match (frees, is_full) {
@@ -283,6 +291,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.
+    #[inline(always)]
     pub(crate) fn check_may_write(&mut self, is_new: bool, frees: bool) -> Result<(), Refusal> {
         if self.failures.read_only {
             return Err(Refusal::ReadOnly);
@@ -290,13 +299,10 @@ impl<D: Disk> Engine<D> {
         if frees && !self.is_memory() {
             self.extend_reserve();
         }
-        if let Err(refusal) = if self.is_memory() { Ok(()) } else { self.check_disk_room(frees) } {
-            if refusal == Refusal::DiskFull {
-                self.counts.refused_disk += 1;
-            } else {
-                self.counts.stalls += 1;
-                self.want_segment(usize::from(SMALL));
-            }
+        if !self.is_memory()
+            && let Err(refusal) = self.check_disk_room(frees)
+        {
+            self.note_no_disk_room(&refusal);
             return Err(refusal);
         }
         if is_new && self.is_out_of_memory() {
@@ -304,6 +310,16 @@ impl<D: Disk> Engine<D> {
             return Err(Refusal::OutOfMemory);
         }
         Ok(())
+    }
+
+    #[cold]
+    fn note_no_disk_room(&mut self, refusal: &Refusal) {
+        if *refusal == Refusal::DiskFull {
+            self.counts.refused_disk += 1;
+        } else {
+            self.counts.stalls += 1;
+            self.want_segment(usize::from(SMALL));
+        }
     }
 
     fn write(
@@ -356,6 +372,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Selects the log instance for a record of `bytes`, and checks that it has room. `value` is the record's newest.
+    #[inline(always)]
     pub(crate) fn instance_for(
         &mut self,
         bytes: usize,
@@ -375,6 +392,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Appends a record to its instance's queued frame and makes it visible. The caller has checked for room.
+    #[inline(always)]
     pub(crate) fn append(
         &mut self,
         key: &Key<'_>,

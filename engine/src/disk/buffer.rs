@@ -82,7 +82,7 @@ impl AlignedBuffer {
     }
 
     /// Prefetches the next `BYTES` bytes after the end, as far as the buffer has used that memory before.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_behind<const BYTES: usize>(&self) {
         prefetch_bytes::<BYTES>(&bytemuck::cast_slice(&self.blocks)[self.len..]);
     }

@@ -15,6 +15,8 @@
 //!
 //! Invariant: a [`FrameRef`] that came from [`FrameRef::check`] is the expected frame, and intact.
 
+use std::ops::Range;
+
 use crate::format::record::{RECORD_ALIGNMENT, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordError, RecordRef};
 use annulus_object::Clock;
 use bytemuck::{Pod, Zeroable};
@@ -156,6 +158,11 @@ pub const fn frame_bytes(payload_bytes: usize) -> usize {
 /// from byte 64 on; header and padding are written here. Returns the frame's checksum, to which the
 /// next frame chains.
 pub fn seal(buffer: &mut [u8], fields: &FrameFields) -> u32 {
+    seal_over(buffer, fields, 0..0)
+}
+
+/// As [`seal`], in a buffer whose padding needs no writing where it overlaps `zeros`.
+pub(crate) fn seal_over(buffer: &mut [u8], fields: &FrameFields, zeros: Range<usize>) -> u32 {
     assert!(fields.payload_bytes <= FRAME_PAYLOAD_BYTES_MAX);
     assert!(fields.payload_bytes.is_multiple_of(RECORD_ALIGNMENT), "records are aligned");
     assert!(fields.log_tail <= fields.sequence, "the segment being written is replayed");
@@ -176,7 +183,10 @@ pub fn seal(buffer: &mut [u8], fields: &FrameFields) -> u32 {
     assert!(header.is_plausible(), "a frame is written as it will be checked");
     let end = FRAME_HEADER_BYTES + fields.payload_bytes;
     buffer[..FRAME_HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header));
-    buffer[end..].fill(0);
+    let bytes = buffer.len();
+    buffer[end..zeros.start.clamp(end, bytes)].fill(0);
+    buffer[zeros.end.clamp(end, bytes)..].fill(0);
+    debug_assert!(buffer[end..].iter().all(|byte| *byte == 0), "the padding is zeros");
     header.crc = crc32fast::hash(&buffer[CRC_START..end]);
     buffer[4..CRC_START].copy_from_slice(&header.crc.to_le_bytes());
     header.crc

@@ -207,7 +207,7 @@ impl<'a> RecordFields<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn assert_valid(&self) {
         assert!(self.dot.clock > Clock::ZERO, "no dot is at clock zero");
         assert!(self.context.len() <= CONTEXT_ENTRIES_MAX);
@@ -253,6 +253,7 @@ fn total_bytes(fields: &RecordFields<'_>, optional_bytes: usize) -> usize {
 }
 
 /// Writes the record over all of `out`, whose length is [`encoded_bytes`] (asserted).
+#[inline(always)]
 pub fn encode(fields: &RecordFields<'_>, out: &mut [u8]) {
     encode_in_memory(fields, out);
     add_checksum(out);
@@ -280,6 +281,7 @@ pub(crate) fn in_memory(fields: &RecordFields<'_>) -> Vec<u8> {
 }
 
 /// As [`encode`], but without the checksum, which must be added before the record leaves memory.
+#[inline(always)]
 pub(crate) fn encode_in_memory(fields: &RecordFields<'_>, out: &mut [u8]) {
     // The padding is within the last 16 bytes; the rest of them is overwritten below.
     *out.last_chunk_mut().expect("the space is of the record's size") = [0; RECORD_ALIGNMENT];

@@ -277,6 +277,18 @@ impl KeyDirectory {
         cursor
     }
 
+    /// Prefetches only the Merkle trees that some records change, all at once.
+    pub(crate) fn prefetch_trees(&self, records: &[u8]) {
+        for is_near in [false, true] {
+            let mut rest = records;
+            while !rest.is_empty() {
+                if let Some((partition, hash)) = take_key(&mut rest) {
+                    self.trees.prefetch(partition, hash, is_near);
+                }
+            }
+        }
+    }
+
     /// Advances the prefetch by one record.
     #[inline(always)]
     pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {

@@ -285,6 +285,20 @@ impl KeyDirectory {
         (entry, old)
     }
 
+    /// As [`KeyDirectory::insert`], for a value that needs no row in the side table. Returns `None` and changes nothing unless
+    /// the key's entry is such a value too: an earlier one with the same actor and floor.
+    #[inline(always)]
+    pub(crate) fn replace_bare_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
+        let (partition, dot) = (record.partition(), record.dot());
+        let hash = IndexHash::of(record.hash());
+        let actor_slot = self.actors.intern(dot.actor, record.floor()).ok()?;
+        let size_class = size_class(record.total_bytes());
+        let new = Entry { hash, clock: dot.clock, actor_slot, place, size_class, flags: Flags::NONE };
+        let old = self.index.advance_to(partition, new)?;
+        self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, dot.actor)));
+        Some((new, old))
+    }
+
     /// Removes a key from index, side table and Merkle tree. Returns its entry.
     pub(crate) fn remove(&mut self, partition: u16, hash: IndexHash) -> Entry {
         let entry = self.index.remove(partition, hash).expect("the key is indexed");

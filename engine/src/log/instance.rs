@@ -12,6 +12,7 @@
 //! durable one. Recovery would replay a segment until a durable frame has moved the log tail past it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use annulus_object::Clock;
 
@@ -51,7 +52,8 @@ pub(crate) struct LogInstance {
     pub(crate) sealed: VecDeque<u16>,
     /// Segments that are no longer needed. They are reused once a durable frame has moved the log tail past them.
     pub(crate) passed: VecDeque<u16>,
-    free_buffers: Vec<AlignedBuffer>,
+    /// Each with the padding of the frame that it has held last.
+    free_buffers: Vec<(AlignedBuffer, Range<usize>)>,
     /// The capacity of the buffers in `waiting` and in `free_buffers`.
     buffer_bytes: usize,
     next_ordinal: u64,
@@ -101,7 +103,7 @@ impl LogInstance {
     }
 
     /// Whether a record of this length can be appended now.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_room(&self, bytes: usize, limits: &Limits) -> bool {
         if self.fits_last(bytes, limits) {
             return true;
@@ -110,17 +112,24 @@ impl LogInstance {
             && (self.waiting.is_empty() || self.waiting_bytes + bytes <= limits.waiting_bytes_max)
     }
 
-    #[inline]
+    #[inline(always)]
     fn fits_last(&self, bytes: usize, limits: &Limits) -> bool {
         let last = self.waiting.back().map(WaitingFrame::payload_bytes);
         self.instance == SMALL && last.is_some_and(|payload| payload + bytes <= limits.frame_bytes_max)
     }
 
     fn begin_frame(&mut self, now_us: u64) {
-        let mut buffer = self.free_buffers.pop().unwrap_or_default();
+        let (mut buffer, zeros) = self.free_buffers.pop().unwrap_or_default();
         self.buffer_bytes += resize(&mut buffer, PAYLOAD_START);
         let ordinal = self.next_ordinal;
-        self.waiting.push_back(WaitingFrame { ordinal, buffer, records: 0, began_us: now_us, min_clock: Clock::MAX });
+        self.waiting.push_back(WaitingFrame {
+            ordinal,
+            buffer,
+            zeros,
+            records: 0,
+            began_us: now_us,
+            min_clock: Clock::MAX,
+        });
         self.next_ordinal += 1;
     }
 
@@ -161,7 +170,7 @@ impl LogInstance {
         buffer.resize(PAYLOAD_START + payload_bytes);
         self.waiting_bytes += payload_bytes;
         self.buffer_bytes += buffer.capacity();
-        self.waiting.push_front(WaitingFrame { ordinal, buffer, records, began_us: 0, min_clock });
+        self.waiting.push_front(WaitingFrame { ordinal, buffer, zeros: 0..0, records, began_us: 0, min_clock });
     }
 
     /// The ordinal of the next frame to be written.
@@ -218,7 +227,8 @@ impl LogInstance {
         assert!(active.offset + frame_bytes as u64 <= segment.bytes, "a frame fits its segment");
         assert_eq!(active.number == 0, active.offset == HEADROOM as u64, "the header is written with the first frame");
         assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
-        let WaitingFrame { ordinal, mut buffer, records, min_clock, .. } = self.pop_waiting().expect("checked above");
+        let WaitingFrame { ordinal, mut buffer, zeros, records, min_clock, .. } =
+            self.pop_waiting().expect("checked above");
         buffer.resize(HEADROOM + frame_bytes);
         let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
         let fields = FrameFields {
@@ -231,7 +241,7 @@ impl LogInstance {
             log_tail: self.log_tail,
             ordinal,
         };
-        let crc = frame::seal(frame_part, &fields);
+        let crc = frame::seal_over(frame_part, &fields, zeros);
         let is_first = active.number == 0;
         if is_first {
             identity.header(segment.sequence, segment.bytes, self.instance).encode(header);
@@ -337,14 +347,15 @@ impl LogInstance {
     }
 
     /// Keeps a buffer for the next frame.
-    pub(crate) fn recycle_buffer(&mut self, mut buffer: AlignedBuffer, limits: &Limits) {
+    pub(crate) fn recycle_buffer(&mut self, written: &InFlightFrame, mut buffer: AlignedBuffer, limits: &Limits) {
         if self.instance == SMALL
             && self.free_buffers.len() < 3
             && buffer.capacity() <= 2 * limits.frame_bytes_max + HEADROOM
         {
             buffer.clear();
             self.buffer_bytes += buffer.capacity();
-            self.free_buffers.push(buffer);
+            let padding = FRAME_HEADER_BYTES + written.payload_bytes..frame::frame_bytes(written.payload_bytes);
+            self.free_buffers.push((buffer, padding));
         }
     }
 
@@ -377,7 +388,8 @@ impl LogInstance {
     /// Memory of frames and buffers.
     #[inline]
     pub(crate) fn memory_bytes(&self) -> usize {
-        let buffers = self.waiting.iter().map(|waiting| &waiting.buffer).chain(&self.free_buffers);
+        let free = self.free_buffers.iter().map(|(buffer, _)| buffer);
+        let buffers = self.waiting.iter().map(|waiting| &waiting.buffer).chain(free);
         debug_assert_eq!(self.buffer_bytes, buffers.map(AlignedBuffer::capacity).sum(), "every buffer is counted");
         let unentered = self.unentered.as_ref().map_or(0, |(_, buffer)| buffer.capacity());
         self.buffer_bytes + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
@@ -385,7 +397,7 @@ impl LogInstance {
 }
 
 /// Resizes a buffer, and returns by how much its capacity has grown.
-#[inline]
+#[inline(always)]
 fn resize(buffer: &mut AlignedBuffer, bytes: usize) -> usize {
     let capacity = buffer.capacity();
     buffer.resize(bytes);
@@ -416,6 +428,8 @@ pub struct Commit {
 pub(crate) struct WaitingFrame {
     pub(crate) ordinal: u64,
     pub(crate) buffer: AlignedBuffer,
+    /// The offsets in the frame that were padding in the buffer's last one. Behind the records they are still zeros.
+    zeros: Range<usize>,
     pub(crate) records: u32,
     began_us: u64,
     /// The smallest clock of its records.

@@ -165,7 +165,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for a record written to `file`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn wrote(&mut self, file: u16, record_bytes: usize, class: u8) {
         assert!(record_bytes <= class_bytes(class), "a read of the size class brings the whole record");
         let segment = self.get_mut(file);
@@ -174,7 +174,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that now points into `file`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn gained(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(
@@ -187,7 +187,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that no longer points into `file`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lost(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(segment.live > 0, "an entry is counted once");

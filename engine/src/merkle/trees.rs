@@ -107,7 +107,7 @@ impl Trees {
     }
 
     /// Applies `change` to a partition's tree, and to the delta of `clock`'s epoch if that is open.
-    #[inline]
+    #[inline(always)]
     fn change(&mut self, partition: u16, hash: IndexHash, clock: Clock, change: impl Fn(&mut MerkleTree)) {
         if let Some(finer) = self.finer.get_mut(&partition).filter(|finer| hash.high < finer.until) {
             change(&mut finer.tree);
@@ -214,7 +214,10 @@ impl KeyDirectory {
         if !self.trees.follows || old == Some(new) {
             return;
         }
-        let difference = old.map_or_else(|| item_of(hash, new), |old| item_of(hash, new).minus(item_of(hash, old)));
+        let mut difference = item_of(hash, new);
+        if let Some(old) = old {
+            difference = difference.minus(item_of(hash, old));
+        }
         self.trees.change(partition, hash, new.clock, |tree| tree.change(hash, difference, u64::wrapping_add));
     }
 

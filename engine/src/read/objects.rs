@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use annulus_object::{Context, Dot, SiblingRef, Version, encode_object};
+use annulus_object::{Context, Dot, SiblingRef, Version, encode_object, encode_single};
 use smallvec::SmallVec;
 
 use super::Record;
@@ -94,7 +94,7 @@ impl<D: Disk> Engine<D> {
             Ok(record) if record.key() != key.bytes => ObjectFound::Absent { after: None },
             Ok(record) => {
                 let only = record.sibling(dot).expect("a live value is not turned into a delete");
-                encode_object(&context, [without_idle_expiry(only)], out);
+                encode_single(&context, without_idle_expiry(only), out);
                 ObjectFound::Here { after: None }
             }
         }

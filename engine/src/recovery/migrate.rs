@@ -175,7 +175,7 @@ impl<D: Disk> Engine<D> {
             let buffer = handle.write_at(offset, buffer, skip).await.map_err(|error| Error::Disk { path, error })?;
             let written = self.wal.instances[number].on_written(&mut self.wal.segments);
             self.apply(number, &written, written.payload(&buffer));
-            self.wal.instances[number].recycle_buffer(buffer, &self.config.limits);
+            self.wal.instances[number].recycle_buffer(&written, buffer, &self.config.limits);
         }
         assert!(self.pending.is_empty(), "no write is pending in recovery");
         // No client waits for these events.

@@ -22,6 +22,9 @@ use crate::index::{Entry, IndexHash, Place, size_class};
 use crate::log::instance::{Commit, InFlightFrame};
 use crate::write::{PendingWrite, commit_of};
 
+/// A merge reads its key's index entry and side table row. After a frame of so many records, both are still in the CPU's cache.
+const CACHED_RECORDS_MAX: u32 = 64;
+
 impl<D: Disk> Engine<D> {
     /// Handles the completion of a frame's write.
     pub(crate) fn on_log_write(&mut self, instance: usize, completion: Completion) {
@@ -56,7 +59,7 @@ impl<D: Disk> Engine<D> {
                     self.wal.instances[instance].requeue(&failed, buffer);
                 } else {
                     self.roll_back_frame(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
-                    self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
+                    self.wal.instances[instance].recycle_buffer(&failed, buffer, &self.config.limits);
                 }
                 self.note_failure();
             }
@@ -90,7 +93,7 @@ impl<D: Disk> Engine<D> {
         for instance in 0..self.wal.instances.len() {
             if let Some((written, buffer)) = self.wal.instances[instance].unentered.take() {
                 self.apply(instance, &written, written.payload(&buffer));
-                self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
+                self.wal.instances[instance].recycle_buffer(&written, buffer, &self.config.limits);
             }
         }
     }
@@ -101,9 +104,16 @@ impl<D: Disk> Engine<D> {
         let is_in_log_cache =
             self.caches.log.keep(payload, written.frame_offset, segment.bytes, &mut segment.log_cache);
         let mut offset = 0;
-        let mut cursor = self.keydir.begin_prefetch(payload);
+        let mut cursor = None;
+        if self.config.is_alone || written.records > CACHED_RECORDS_MAX {
+            cursor = Some(self.keydir.begin_prefetch(payload));
+        } else {
+            self.keydir.prefetch_trees(payload);
+        }
         for _ in 0..written.records {
-            self.keydir.prefetch_next(&mut cursor);
+            if let Some(cursor) = &mut cursor {
+                self.keydir.prefetch_next(cursor);
+            }
             let record = RecordRef::checked_before(&payload[offset..]);
             let bytes = record.total_bytes();
             let place = Place::at(written.file, written.payload_offset() + offset as u64);
@@ -141,6 +151,14 @@ impl<D: Disk> Engine<D> {
         let is_deleted_by_flush_all = self.flush_all.has_deleted(dot.clock);
         let partition = record.partition();
         if is_deleted_by_flush_all || self.hints.was_dropped(hash, commit) {
+            return;
+        }
+        if record.is_bare_value() && self.index_in_place(record, place) {
+            if let Some(pending) = pending
+                && !is_in_log_cache
+            {
+                self.caches.records.insert(hash, pending.record);
+            }
             return;
         }
         let lists = RecordLists::of(record);
@@ -186,6 +204,20 @@ impl<D: Disk> Engine<D> {
         if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {
             self.caches.records.insert(hash, pending.record);
         }
+    }
+
+    /// Indexes a bare value, if its key's entry is an earlier one of the same actor. The key count stays as it is then, and so
+    /// do the side table and the ordered indexes. Returns false and changes nothing otherwise.
+    #[inline(always)]
+    fn index_in_place(&mut self, record: &RecordRef<'_>, place: Place) -> bool {
+        let partition = record.partition();
+        if self.ordered.is_in_use() || self.partitions.is_hints(partition) {
+            return false;
+        }
+        let Some((new, old)) = self.keydir.replace_bare_value(record, place) else { return false };
+        self.gained(partition, &new);
+        self.lost(partition, &old);
+        true
     }
 
     /// Applies a durable FLUSHALL: drops everything at or below its clock.

@@ -82,10 +82,17 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a member may acknowledge a write with this clock. It may not if a FLUSHALL of its standalone time would
     /// delete the write: the other members do not know that marker, so their later writes can be below it.
+    #[inline(always)]
     pub fn admits_replica_write(&mut self, clock: Clock) -> bool {
         if self.config.is_alone || !self.flush_all.hides(clock) || clock <= self.flush_all.cluster.to {
             return true;
         }
+        self.warn_of_slow_clocks();
+        false
+    }
+
+    #[cold]
+    fn warn_of_slow_clocks(&mut self) {
         if !std::mem::replace(&mut self.flush_all.has_warned, true) {
             tracing::warn!(
                 core = self.config.core,
@@ -93,7 +100,6 @@ impl<D: Disk> Engine<D> {
                 "writes of other members are refused: their clocks are behind this node's last FLUSHALL"
             );
         }
-        false
     }
 
     /// Logs the outstanding flush marker, if there is room.

@@ -41,6 +41,7 @@ impl<D: Disk> Engine<D> {
 
     /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key without end, which
     /// must not use up the memory. `write::reserve` limits its use of a full disk.
+    #[inline(always)]
     pub(crate) fn check_admitted(&mut self, adds_tombstone: bool, frees: bool) -> Result<(), Refusal> {
         let slack_bytes = self.config.memory_bytes / 8 + TOMBSTONE_SLACK_BYTES;
         let grows = adds_tombstone && self.memory_bytes().saturating_sub(slack_bytes) > self.config.memory_bytes;

@@ -113,14 +113,31 @@ impl<D: Disk> Engine<D> {
     /// Fast check that [`Engine::versions`] has `dot` as its only sibling. Also false if the index alone cannot decide.
     #[inline]
     pub fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
-        let is_it = |entry: Entry| {
-            !entry.has_siblings() && !entry.is_gone() && self.keydir.dot_of(key.partition, &entry) == dot
-        };
-        let has_only = self.is_settled(key)
-            && !self.flush_all.hides(dot.clock)
-            && self.keydir.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
-        debug_assert!(!has_only || matches!(*self.versions(key).siblings, [only] if only.dot == dot));
-        has_only
+        self.entry_of_only(key, dot).is_some()
+    }
+
+    /// As [`Engine::has_only`], and the key's whole context is below `clock`.
+    #[inline]
+    pub fn has_only_below(&self, key: &Key<'_>, dot: Dot, clock: Clock) -> bool {
+        let Some(entry) = self.entry_of_only(key, dot) else { return false };
+        let (_, floor) = self.keydir.version_of(key.partition, &entry);
+        let context = self.keydir.context_of(key.partition, &entry);
+        let is_below = dot.clock.max(floor) < clock && context.iter().all(|(_, seen)| *seen < clock);
+        debug_assert!(!is_below || self.versions(key).context.highest() < clock);
+        is_below
+    }
+
+    #[inline(always)]
+    fn entry_of_only(&self, key: &Key<'_>, dot: Dot) -> Option<Entry> {
+        if !self.is_settled(key) || self.flush_all.hides(dot.clock) {
+            return None;
+        }
+        let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash))?;
+        if entry.has_siblings() || entry.is_gone() || self.keydir.dot_of(key.partition, &entry) != dot {
+            return None;
+        }
+        debug_assert!(matches!(*self.versions(key).siblings, [only] if only.dot == dot));
+        Some(entry)
     }
 
     /// Fast check that a context covers all siblings in [`Engine::versions`]. Also false if the index alone cannot decide.
@@ -174,7 +191,23 @@ impl<D: Disk> Engine<D> {
         self.begin_merge(key, object, SpaceCheck::Admitted, now_ms)
     }
 
+    #[inline(always)]
     fn begin_merge(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        check: SpaceCheck,
+        now_ms: u64,
+    ) -> Result<Merge, Refusal> {
+        if self.evicts() || object.has_ends() {
+            return self.merge_living(key, object, check, now_ms);
+        }
+        self.merge_or_wait(key, object, check, now_ms)
+    }
+
+    /// Merges the versions of an object that are neither evicted nor past their purge time.
+    #[inline(never)]
+    fn merge_living(
         &mut self,
         key: &Key<'_>,
         object: &ObjectView<'_>,
@@ -188,19 +221,38 @@ impl<D: Disk> Engine<D> {
             self.counts.merges_unchanged += 1;
             return Ok(Merge::Done(Merged { changed: false, after: None }));
         };
+        self.merge_or_wait(key, object, check, now_ms)
+    }
+
+    #[inline(always)]
+    fn merge_or_wait(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        check: SpaceCheck,
+        now_ms: u64,
+    ) -> Result<Merge, Refusal> {
         match self.try_merge(key, object, None, check, now_ms)? {
             MergeAttempt::Done(merged) => Ok(Merge::Done(merged)),
-            MergeAttempt::NeedsRead(_) if self.waiting_merges.len() >= self.config.limits.reads_max => {
-                self.counts.stalls += 1;
-                Err(Refusal::Stall)
-            }
-            MergeAttempt::NeedsRead(plan) => {
-                self.counts.merge_reads += 1;
-                let ticket = self.waiting_merges.next_ticket();
-                self.waiting_merges.insert(ticket, WaitingMerge::new(key, object, check));
-                Ok(Merge::NeedsRead { ticket, plan })
-            }
+            MergeAttempt::NeedsRead(plan) => self.wait_for_read(key, object, check, plan),
         }
+    }
+
+    fn wait_for_read(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        check: SpaceCheck,
+        plan: ReadPlan,
+    ) -> Result<Merge, Refusal> {
+        if self.waiting_merges.len() >= self.config.limits.reads_max {
+            self.counts.stalls += 1;
+            return Err(Refusal::Stall);
+        }
+        self.counts.merge_reads += 1;
+        let ticket = self.waiting_merges.next_ticket();
+        self.waiting_merges.insert(ticket, WaitingMerge::new(key, object, check));
+        Ok(Merge::NeedsRead { ticket, plan })
     }
 
     /// Resumes a waiting merge with the record read for its plan. After a refusal the merge keeps waiting: retry. If
@@ -246,15 +298,17 @@ impl<D: Disk> Engine<D> {
         now_ms: u64,
     ) -> Result<MergeAttempt, Refusal> {
         let counted = self.counted(key, now_ms);
-        match object.only_sibling().filter(|only| self.is_superseded(key, &counted, only.dot, object.context())) {
-            Some(only) => self.replace(key, object, only, &counted, check, now_ms).map(MergeAttempt::Done),
-            None => self.join(key, object, fetched, &counted, check, now_ms),
+        if let Some(only) = object.only_sibling()
+            && self.is_superseded(key, &counted, only.dot, object.context())
+        {
+            return self.replace(key, object, only, &counted, check, now_ms).map(MergeAttempt::Done);
         }
+        self.join(key, object, fetched, &counted, check, now_ms)
     }
 
     /// Fast check that a merge with a single version leaves nothing of the stored state. Also false if the index alone
     /// cannot decide.
-    #[inline]
+    #[inline(always)]
     fn is_superseded(&self, key: &Key<'_>, counted: &KeyPresence, dot: Dot, context: ContextView<'_>) -> bool {
         let (floor, covers) = (context.floor(), |dot| context.covers(dot) || mutated(Mutation::UnseenReplaced));
         self.flush_all.newest().is_none_or(|marker| marker <= floor && marker < dot.clock)
@@ -265,7 +319,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Stores an object that supersedes the stored state.
-    #[inline]
+    #[inline(always)]
     fn replace(
         &mut self,
         key: &Key<'_>,
@@ -283,7 +337,11 @@ impl<D: Disk> Engine<D> {
             "the general merge has the same result"
         );
         self.check_merge(key, only.value.unwrap_or_default(), only.value.is_none(), counted, check)?;
-        let context = object.context().to_context();
+        let seen = object.context();
+        let is_implied = |(actor, clock)| Dot::new(clock, actor) == only.dot;
+        // Without its implied entry, the record of a lasting value can take the place of the one before it.
+        let is_bare = only.expires_at_ms == 0 && only.ends_at_ms == 0 && seen.entries().all(is_implied);
+        let context = if is_bare { Context::with_floor(seen.floor()) } else { seen.to_context() };
         let fields = fields_of_only(key, without_idle_expiry(only), &context);
         let bytes = self.check_length(&fields)?;
         let destination = self.destination_for(bytes, only.value, check)?;

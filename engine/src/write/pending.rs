@@ -46,6 +46,7 @@ impl<T> Pending<T> {
 
     /// Makes `value`, of `bytes`, the newest write of the key, and returns the one that it replaced.
     /// Asserts that there [was room](Pending::has_room).
+    #[inline(always)]
     pub(crate) fn insert(&mut self, hash: u128, value: T, bytes: usize) -> Option<T> {
         assert!(self.has_room(bytes), "pending writes are bounded");
         self.bytes += bytes;
@@ -72,6 +73,7 @@ impl<T> Pending<T> {
 
     /// Removes the key's entry if `condition` holds for it (that it belongs to the commit that
     /// ended), and returns it.
+    #[inline(always)]
     pub(crate) fn remove_if(&mut self, hash: u128, condition: impl FnOnce(&T) -> bool) -> Option<T> {
         let std::collections::hash_map::Entry::Occupied(entry) = self.entries.entry(KeyedHash::new(hash)) else {
             return None;

@@ -39,7 +39,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Returns `commit` if the acknowledgement of a new record must wait for it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn wait_for_record(&mut self, commit: Commit, fields: &RecordFields<'_>) -> Option<Commit> {
         let is_stable = || match fields.kind {
             Kind::Siblings => has_stable_value(&ObjectView::checked_before(fields.value)),

@@ -234,6 +234,19 @@ pub(super) fn version_fields(mut fields: &[u8]) -> VersionFields {
     found
 }
 
+/// Whether the index stores none of some checked optional fields.
+#[inline(always)]
+pub(super) fn are_unindexed(mut fields: &[u8]) -> bool {
+    while let Some((header, rest)) = fields.split_first_chunk::<FIELD_HEADER_BYTES>() {
+        let header = u64::from_le_bytes(*header);
+        if !matches!(header as u16, TAG_VALUE_DOT | TAG_TYPED) {
+            return false;
+        }
+        fields = &rest[(header >> 32) as usize..];
+    }
+    true
+}
+
 /// Walks the optional fields: `(tag, bytes)`, or an error as the last item.
 struct Fields<'a> {
     rest: &'a [u8],

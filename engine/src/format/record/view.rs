@@ -291,7 +291,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The version with this dot.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn sibling(&self, dot: Dot) -> Option<SiblingRef<'a>> {
         if self.has_siblings() {
             return ObjectView::checked_before(self.body()).sibling(dot);
@@ -329,6 +329,12 @@ impl<'a> RecordRef<'a> {
                 Some(Object::single(sibling, self.context()))
             }
         }
+    }
+
+    /// Whether it is a visible value without expiry or purge time, whose dot and floor are its whole context.
+    #[inline(always)]
+    pub(crate) fn is_bare_value(&self) -> bool {
+        self.kind() == Kind::Value && optional::are_unindexed(self.fields()) && !value::is_hidden(self.body())
     }
 
     /// Whether the record is a single version without expiry, whose dot and floor are its whole context.
