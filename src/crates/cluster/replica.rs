@@ -33,7 +33,7 @@ use crate::paxos::acceptor::{is_acceptor, promise};
 use crate::paxos::conditional::{self, Base};
 use crate::paxos::drain::Drain;
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
-use crate::replica::admission::{admit, newest_beside};
+use crate::replica::admission::{admit, admit_any, newest_beside};
 use crate::replica::writes::{WriteRequest, WriteRequests};
 
 /// How a coordinator asks for an object to be stored.
@@ -134,6 +134,7 @@ impl Replica {
         // Rounds that go on without this node's promise must not prolong its drain.
         let is_awaited = is_claimed
             && (!context.common.drain.includes(key.partition) || context.common.acceptor.awaits_accept(key.hash));
+        let object = ObjectView::checked_before(object);
         let is_accepted = match base {
             Some(base) => conditional::accept(context, (request.from(), mark), key, base, object),
             None => !is_claimed || is_promised(context, mark, key, object) || mutated(Mutation::PromisedWriteTaken),
@@ -143,16 +144,16 @@ impl Replica {
         }
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
-            Some(_) => Left::Object(object),
+            Some(_) => Left::Object(object.bytes()),
             None => admit(context, key, object, &mut rest),
         };
-        let is_checked = target.is_none() && context.routes.reports_conflicts_to(request.from());
-        let mut beside = if is_checked && base.is_none() { newest_beside(context, key, object) } else { None };
+        let is_checked = target.is_none() && base.is_none() && context.routes.reports_conflicts_to(request.from());
+        let mut beside = if is_checked { newest_beside(context, key, object) } else { None };
         if is_checked
             && !is_claimed
             && let Some(promised) = newer_promise(context, key, object)
         {
-            let written = ObjectView::checked_before(object).context().highest();
+            let written = object.context().highest();
             beside = Some(join_conflicts(beside, promised, written));
         }
         self.keep(context, request, WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
@@ -188,7 +189,11 @@ impl Replica {
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
         assert!(target != Some(context.common.node), "this node stores its own writes as a replica, never as hints");
         let is_admitted = is_admitted && !mutated(Mutation::AdmittedWriteRefused);
-        store(context, token.early_if(is_early).admitted_if(is_admitted), home, key, object);
+        let token = token.early_if(is_early).admitted_if(is_admitted);
+        if mutated(Mutation::NewestSiblingOnly) {
+            return context.store_copy_of(token, home, key, &newest_only(object));
+        }
+        context.store_copy_of(token, home, key, object);
     }
 
     /// Whether a merge would exceed the sibling limit.
@@ -226,11 +231,9 @@ impl Replica {
     /// Stores a repair from another node. No reply is sent.
     pub(crate) fn on_repair(&mut self, context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
-        let (Left::Object(object) | Left::Others(object)) = admit(context, key, object, &mut rest);
+        let (Left::Object(object) | Left::Others(object)) = admit_any(context, key, object, &mut rest);
         if context.takes(key.partition) && !object.is_empty() {
-            let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
-            let object_span = context.effects.write(|out| out.extend_from_slice(object));
-            context.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
+            context.store_copy_of(StoreToken::NOBODY, Home::Owned(key.partition), key, object);
         }
         self.encoded = rest;
     }
@@ -374,6 +377,7 @@ impl Replica {
     }
 
     /// Replies to the coordinator once the store has finished a write.
+    #[inline(always)]
     pub(crate) fn on_stored(
         &mut self,
         context: &mut EventContext<'_>,
@@ -411,8 +415,8 @@ fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Heade
 }
 
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
-fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>, object: &[u8]) -> bool {
-    let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
+fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>, object: ObjectView<'_>) -> bool {
+    let Some(newest) = object.latest() else { return false };
     let is_promised = is_acceptor(context, key.partition, mark)
         && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok();
     conditional::note_contention(context, key.hash);
@@ -421,11 +425,11 @@ fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>,
 
 /// The dot of a Paxos write that may still arrive, and that would hide a plain write which its round has not read (rule S25).
 #[inline]
-fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
+fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: ObjectView<'_>) -> Option<Dot> {
     if bugs::CREATED_VALUE_HIDES_SET.is_on() {
         return None;
     }
-    let written = ObjectView::checked_before(object).context().highest();
+    let written = object.context().highest();
     let acceptor = &mut context.common.acceptor;
     acceptor.begin(&*context.store, context.now.unix_ms);
     let ballot = acceptor.promise_since(key.hash, written)?;
@@ -467,18 +471,11 @@ pub(crate) fn counts_as_owner(context: &mut EventContext<'_>, partition: u16) ->
     is_serving && mutated(Mutation::RefillingOwnerCounts)
 }
 
-fn store(context: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
-    let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
-    let object_span = context.effects.write(|out| match mutated(Mutation::NewestSiblingOnly) {
-        true => write_newest(object, out),
-        false => out.extend_from_slice(object),
-    });
-    context.store_object(token, home, key.hash, (key_span, object_span));
-}
-
 /// A deliberate bug: the newest sibling alone, with the whole context.
-fn write_newest(object: &[u8], out: &mut Vec<u8>) {
+fn newest_only(object: &[u8]) -> Vec<u8> {
     let view = ObjectView::check(object).expect("checked with the message");
     let newest = view.siblings().last();
-    encode_object(&view.context().to_context(), newest, out);
+    let mut encoded = Vec::new();
+    encode_object(&view.context().to_context(), newest, &mut encoded);
+    encoded
 }

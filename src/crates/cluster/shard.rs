@@ -218,12 +218,26 @@ impl Shard {
             // A release assigns no dot, so there is no store result to wait for.
             lines = self.parts.requests.lines();
         }
-        assert!(lines <= self.parts.requests.lines(), "only the next event advances a queue (rule S2)");
-        if lines > 0 {
-            self.parts.requests.move_up(context, lines);
-        }
-        self.parts.requests.on_time(context);
+        self.parts.end_event(context, lines);
         debug_assert!(are_answered_once(&context.effects.list()[before..]), "a client is answered once");
+    }
+
+    /// Handles the success of several stores, such as those of one commit, as one [`Event::Stored`].
+    pub fn handle_stored(
+        &mut self,
+        now: Now,
+        tokens: &[StoreToken],
+        store: &mut dyn Store,
+        routes: &dyn Routes,
+        effects: &mut Effects,
+    ) {
+        self.common.just_stored.clear();
+        let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
+        let lines = self.parts.requests.lines();
+        for token in tokens {
+            self.parts.on_stored(context, *token, Ok(()));
+        }
+        self.parts.end_event(context, lines);
     }
 
     /// The node's time, in Unix milliseconds: the wall clock of `now`, unless that is far from the time on which a
@@ -317,6 +331,7 @@ impl Shard {
     /// forwarded commands. An acknowledged write uses capacity until its last copy is accounted for. There is no room
     /// while the core [awaits the members' clocks](Shard::awaits_clocks).
     #[must_use]
+    #[inline(always)]
     pub fn has_room(&self) -> bool {
         self.parts.requests.len() < self.common.client_requests_max
             && self.common.request_bytes < client_share(self.common.limits.request_bytes_max)
@@ -414,6 +429,16 @@ impl Shard {
 }
 
 impl Parts {
+    /// Advances the key queues that were ready before the event, and fires the timers.
+    #[inline]
+    fn end_event(&mut self, context: &mut EventContext<'_>, lines: usize) {
+        assert!(lines <= self.requests.lines(), "only the next event advances a queue (rule S2)");
+        if lines > 0 {
+            self.requests.move_up(context, lines);
+        }
+        self.requests.on_time(context);
+    }
+
     /// `cargo xtask instructions` leaves it out by its name.
     #[inline(never)]
     fn on_tick(&mut self, context: &mut EventContext<'_>) {
@@ -519,6 +544,7 @@ impl Parts {
         }
     }
 
+    #[inline(always)]
     fn on_stored(&mut self, context: &mut EventContext<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
         // A refused write was never visible.
         if result == Err(StoreFailure::Unknown) {

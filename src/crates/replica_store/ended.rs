@@ -150,6 +150,14 @@ impl EndedQueue {
         Some(ended)
     }
 
+    /// Takes the next result if it is a successful store.
+    #[inline(always)]
+    pub(super) fn next_stored(&mut self) -> Option<StoreToken> {
+        let Ended::Stored { token, result: Ok(()) } = *self.ended.front()? else { return None };
+        self.ended.pop_front();
+        Some(token)
+    }
+
     /// Whether the caller has not taken the result of some failed store yet.
     pub(super) fn has_failures(&self) -> bool {
         self.failures > 0

@@ -204,6 +204,13 @@ impl<D: Disk> ReplicaStore<D> {
         self.ended.next(bytes)
     }
 
+    /// Takes the next results as long as they are successful stores, and appends their tokens.
+    pub fn take_stored(&mut self, tokens: &mut Vec<StoreToken>) {
+        while let Some(token) = self.ended.next_stored() {
+            tokens.push(token);
+        }
+    }
+
     /// Whether all of the protocol's requests have completed and been reported.
     pub fn is_idle(&self) -> bool {
         let has_none = self.reads.is_empty() && self.waiting.is_empty() && self.commits.is_empty();
@@ -212,6 +219,7 @@ impl<D: Disk> ReplicaStore<D> {
 
     /// Begins the merge of an object. `None` for a hint if the limit on hint targets is reached, and for a write that
     /// only this node's own flush marker would delete.
+    #[inline(always)]
     fn merge(
         &mut self,
         token: StoreToken,
@@ -220,20 +228,24 @@ impl<D: Disk> ReplicaStore<D> {
         object: &ObjectView<'_>,
         now: Now,
     ) -> Option<Result<Merge, Refusal>> {
-        if object.latest().is_some_and(|latest| !self.engine.admits_replica_write(latest.dot.clock)) {
+        if let Some(latest) = object.latest()
+            && !self.engine.admits_replica_write(latest.dot.clock)
+        {
             return None;
         }
         if let Home::Hinted { target, .. } = home {
             self.engine.add_hint_partition(target.raw())?;
         }
         let key = key_in(&self.engine, home, key)?;
-        Some(match token.is_admitted() {
-            true => self.engine.merge_admitted(&key, object, now.unix_ms),
-            false => self.engine.merge(&key, object, now.unix_ms),
-        })
+        if token.is_admitted() {
+            Some(self.engine.merge_admitted(&key, object, now.unix_ms))
+        } else {
+            Some(self.engine.merge(&key, object, now.unix_ms))
+        }
     }
 
     /// Continues after a merge step: the store is complete, waits for a commit, or needs a read.
+    #[inline(always)]
     fn go_on(&mut self, token: StoreToken, merge: Merge) {
         match merge {
             Merge::NeedsRead { ticket, plan } => self.read(Reading::Merge { token, ticket }, plan),
@@ -413,7 +425,7 @@ impl<D: Disk> ReplicaStore<D> {
 }
 
 /// The engine's key for an object; `None` for a hint whose target has never had hints.
-#[inline]
+#[inline(always)]
 fn key_in<'a, D: Disk>(engine: &Engine<D>, home: Home, key: &Key<'a>) -> Option<engine::Key<'a>> {
     assert_eq!(key.partition, home.partition(), "an object is kept in its key's partition");
     let owned = engine::Key { bytes: key.bytes, partition: home.partition(), hash: key.hash };

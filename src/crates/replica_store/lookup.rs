@@ -12,6 +12,16 @@ use annulus_object::{Clock, ContextView, Dot, Fullness, ObjectView};
 
 use super::{ReplicaStore, key_in};
 
+impl<D: Disk> ReplicaStore<D> {
+    /// Whether a key has no hint, and no write that waits for room.
+    #[inline(always)]
+    fn is_only_in_replica(&self, key: &Key<'_>) -> bool {
+        let mut is_alone = !self.waiting.has_stalled(key.hash);
+        self.engine.hinted_for(key, |_| is_alone = false);
+        is_alone
+    }
+}
+
 impl<D: Disk> Store for ReplicaStore<D> {
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions) {
         let mut known = match key_in(&self.engine, home, key) {
@@ -37,9 +47,11 @@ impl<D: Disk> Store for ReplicaStore<D> {
     }
 
     fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
-        let mut is_alone = !self.waiting.has_stalled(key.hash);
-        self.engine.hinted_for(key, |_| is_alone = false);
-        is_alone && self.engine.has_only(key, dot)
+        self.is_only_in_replica(key) && self.engine.has_only(key, dot)
+    }
+
+    fn has_only_below(&self, key: &Key<'_>, dot: Dot, clock: Clock) -> bool {
+        self.is_only_in_replica(key) && self.engine.has_only_below(key, dot, clock)
     }
 
     fn is_covered_by(&self, key: &Key<'_>, context: ContextView<'_>) -> bool {

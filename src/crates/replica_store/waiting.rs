@@ -161,12 +161,17 @@ impl Waiting {
     }
 
     /// Whether a store of the key is stalled, as a replica write or as a hint.
+    #[inline]
     pub(super) fn has_stalled(&self, hash: u128) -> bool {
-        self.stalled.iter().any(|stalled| stalled.hash == hash)
+        !self.stalled.is_empty() && self.stalled.iter().any(|stalled| stalled.hash == hash)
     }
 
     /// Calls `visit` with the target of each stalled hint for the key.
+    #[inline]
     pub(super) fn stalled_targets(&self, key: &Key<'_>, mut visit: impl FnMut(NodeId)) {
+        if self.stalled.is_empty() {
+            return;
+        }
         for stalled in self.stalled.iter().filter(|stalled| stalled.hash == key.hash) {
             if let Home::Hinted { target, .. } = stalled.home {
                 visit(target);
@@ -221,6 +226,7 @@ pub(super) struct Commits {
 }
 
 impl Commits {
+    #[inline(always)]
     pub(super) fn wait(&mut self, commit: Commit, token: StoreToken) {
         assert!(commit.ordinal > self.durable[usize::from(commit.instance)], "the end of the commit is still to come");
         if token != StoreToken::NOBODY {

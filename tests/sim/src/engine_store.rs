@@ -336,6 +336,10 @@ impl Store for EngineStore {
         self.store.has_only(key, dot)
     }
 
+    fn has_only_below(&self, key: &Key<'_>, dot: Dot, clock: Clock) -> bool {
+        self.store.has_only_below(key, dot, clock)
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         self.store.hinted_for(key, targets);
     }

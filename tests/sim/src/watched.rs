@@ -46,6 +46,10 @@ impl<S: Store> Store for Watched<S> {
         self.inner.has_only(key, dot)
     }
 
+    fn has_only_below(&self, key: &Key<'_>, dot: Dot, clock: Clock) -> bool {
+        self.inner.has_only_below(key, dot, clock)
+    }
+
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
         self.inner.hinted_for(key, targets);
     }

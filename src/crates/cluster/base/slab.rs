@@ -144,6 +144,7 @@ impl<T: Default> Slab<T> {
     }
 
     /// Allocates a slot, which still has its previous contents; `None` if all are in use.
+    #[inline(always)]
     pub(crate) fn reserve(&mut self) -> Option<Handle> {
         let slot = match self.free.pop() {
             Some(slot) => slot,

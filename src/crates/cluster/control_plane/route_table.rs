@@ -28,8 +28,10 @@ use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::control_plane::membership::{EntryStamp, Membership, Role, Settings, Zone};
 use crate::control_plane::node::NodeEffect;
 use crate::placement::ring::{Move, Ring};
-use crate::placement::route::{PartitionState, Routes, serves_complete};
+use crate::placement::route::{HealthyPartition, PartitionState, Routes, find_healthy, serves_complete};
 use crate::rebalance::replica_states::{self, ReplicaStates};
+
+const SCANNED_NODES_MAX: usize = 8;
 
 /// The maximum number of a partition's fallback nodes, not counting this node.
 pub const FALLBACKS_MAX: usize = 16;
@@ -80,6 +82,8 @@ struct Row {
     non_serving: u16,
     /// The number of successors, which are the first of the non-serving holders.
     successors: u16,
+    /// See [`Routes::healthy`].
+    is_healthy: bool,
     standing: PartitionState,
 }
 
@@ -149,7 +153,14 @@ impl RouteTable {
         }
         table.is_own_complete =
             (0..ring.partitions()).map(|partition| serves_complete(&table, partition, own)).collect();
+        table.mark_healthy_rows();
         table
+    }
+
+    fn mark_healthy_rows(&mut self) {
+        for partition in (0..).take(self.rows.len()) {
+            self.rows[usize::from(partition)].is_healthy = find_healthy(self, partition, self.own).is_some();
+        }
     }
 
     /// This table with batched digest reads enabled for exactly these nodes, each with its number of cores. For tests.
@@ -180,8 +191,10 @@ impl RouteTable {
 
     /// This table of a standalone node, with the features up to this protocol version.
     #[must_use]
-    pub fn with_finalized_version(self, version: u32) -> Self {
-        Self { common_version: version, ..self }
+    pub fn with_finalized_version(mut self, version: u32) -> Self {
+        self.common_version = version;
+        self.mark_healthy_rows();
+        self
     }
 
     /// The bits of `notify-keyspace-events`; `None` if it was never set.
@@ -263,6 +276,7 @@ impl RouteTable {
             former: count(&row.ghosts),
             non_serving: count(&row.guests),
             successors: row.successors,
+            is_healthy: false,
             standing: row.standing,
         });
     }
@@ -354,6 +368,17 @@ impl Routes for RouteTable {
         }
     }
 
+    fn healthy(&self, partition: PartitionId, own: NodeId) -> Option<HealthyPartition<'_>> {
+        let row = &self.rows[usize::from(partition)];
+        if !row.is_healthy || own != self.own {
+            return None;
+        }
+        let PartitionState { mark, lost_by, .. } = row.standing;
+        let healthy = HealthyPartition { replicas: &self.nodes[row.start as usize..row.former_from()], mark, lost_by };
+        debug_assert_eq!(Some(healthy), find_healthy(self, partition, own));
+        Some(healthy)
+    }
+
     fn is_mixed(&self) -> bool {
         self.is_mixed
     }
@@ -387,7 +412,12 @@ impl Routes for RouteTable {
     }
 
     fn core_for_digests(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
-        let at = self.cores.binary_search_by_key(&node, |(node, _)| *node).ok()?;
+        // A scan is cheaper than a search among a few nodes.
+        let at = if self.cores.len() <= SCANNED_NODES_MAX {
+            self.cores.iter().position(|(other, _)| *other == node)?
+        } else {
+            self.cores.binary_search_by_key(&node, |(node, _)| *node).ok()?
+        };
         let partitions = u32::try_from(self.rows.len()).expect("at most 2^14 rows");
         Some(annulus_object::core_among(partition, partitions, self.cores[at].1))
     }

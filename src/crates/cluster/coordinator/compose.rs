@@ -18,11 +18,12 @@
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
 use annulus_object::keyspace::Conflicts;
+use annulus_object::mutation::is_any_on;
 use annulus_object::value::or_map::{self, Changes, Joined};
 use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{
-    Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object, lww,
-    retention, value,
+    Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object,
+    encode_single, lww, retention, value,
 };
 use smallvec::SmallVec;
 
@@ -340,7 +341,11 @@ pub(crate) fn compose(
         .filter(|sibling| stays.contains(&sibling.dot) && !mutated(Mutation::SingleVersionOnWire));
     assert!(write.context.is_some() || stays.is_empty(), "a blind write replaces all that is here");
     object.clear();
-    encode_object(merged, kept.chain([new]), object);
+    if stays.is_empty() {
+        encode_single(merged, new, object);
+    } else {
+        encode_object(merged, kept.chain([new]), object);
+    }
     let siblings = || ObjectView::check(object).map_or(0, |view| view.siblings().len());
     debug_assert!(
         mutated(Mutation::SingleVersionOnWire) || siblings() == stays.len() + 1,
@@ -355,6 +360,48 @@ pub(crate) fn compose(
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
+}
+
+/// As [`compose`], for a conditional accept. Its context is that of this node's only version, which it replaces. So a value
+/// that never expires needs no lookup, and has no purge time.
+#[inline]
+pub(crate) fn compose_successor(
+    context: &mut EventContext<'_>,
+    write: &WriteRef<'_>,
+    grant: Grant,
+    deadline_us: u64,
+    object: &mut Vec<u8>,
+) -> Result<Composed, Obstacle> {
+    let compose_any = |context: &mut EventContext<'_>, object: &mut Vec<u8>| {
+        let gathered = Gathered { seen: &Context::default(), is_majority: false };
+        compose(context, write, (gathered, None), (true, Some(grant)), deadline_us, object)
+    };
+    let seen = write.context.expect("a client writes what it has read");
+    let Write { value, expires_at_ms, value_dot } = write.wanted;
+    let is_lasting = value.is_some()
+        && expires_at_ms == 0
+        && value_dot != Some(Write::VERSIONED)
+        && retention::purge_time_of(&write.wanted).is_none()
+        && !context.policy(write.key.bytes).is_lww();
+    if !is_lasting || write.own.is_some() || seen.entries().len() >= CONTEXT_ENTRIES_MAX {
+        return compose_any(context, object);
+    }
+    let dot = Dot::new(grant.ballot.clock, Actor::CLAIMS);
+    assert!(!seen.covers(dot), "a new dot is not in the context (rule S1)");
+    let mut merged = seen.clone();
+    merged.insert(dot);
+    let value_dot = value_dot.filter(|made| dot.may_touch(*made));
+    object.clear();
+    encode_single(&merged, SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms: 0 }, object);
+    let composed = Composed { dot, is_alone: true, beside: None, acknowledge_by: None };
+    debug_assert!(
+        is_any_on() || {
+            let mut general = Vec::new();
+            compose_any(context, &mut general) == Ok(composed) && general == *object
+        },
+        "the general path has the same result"
+    );
+    Ok(composed)
 }
 
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.

@@ -50,6 +50,7 @@ use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{BatchEntry, EntryKind, Message, WRITE_KEY_AT, declared_bytes};
 use crate::data_plane::quorum::{Keeping, Verdict, WriteTally};
 use crate::paxos::acceptor::acceptor_positions;
+use crate::placement::route::HealthyPartition;
 use crate::replica::is_young;
 
 /// The part of a store token that denotes this node's own copy.
@@ -149,24 +150,28 @@ impl Copies {
         is_enough && (quorum.pw == 0 || is_strict())
     }
 
-    /// Begins the copies of the object that is composed in `object`. Nothing is sent yet.
-    #[inline]
+    /// Begins the copies of the object that is composed in `object`. Nothing is sent yet. `healthy` is the partition, if
+    /// it is healthy and has the quorum's number of replicas.
+    #[inline(always)]
     pub(crate) fn begin(
         &mut self,
         context: &EventContext<'_>,
         key: &Key<'_>,
         (quorum, deadline_us): (Quorum, u64),
         kind: WriteKind,
+        healthy: Option<HealthyPartition<'_>>,
     ) {
         let is_claimed = kind == WriteKind::Accept;
         self.is_overwrite = kind == WriteKind::Overwrite;
-        let list = context.preference_list(key.partition, quorum.n);
+        let replicas = healthy.map_or_else(|| context.replicas(key.partition, quorum.n), |healthy| healthy.replicas);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
         self.started_us = context.now.steady_us;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
-        self.owners.extend_from_slice(list.owners);
+        for replica in replicas {
+            self.owners.push(*replica);
+        }
         assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
         (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
@@ -174,8 +179,12 @@ impl Copies {
         self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
             && (!is_claimed || mutated(Mutation::AcceptAckedEarly))
             && context.policy(key.bytes).acks_early;
-        if is_claimed || quorum.pw > 0 {
-            self.count_strictly(context, quorum.pw);
+        match healthy {
+            Some(healthy) if is_claimed && !mutated(Mutation::PromisesToOtherGuards) => {
+                self.strictness = Strictness::Fixed(healthy.mark);
+            }
+            _ if is_claimed || quorum.pw > 0 => self.count_strictly(context, quorum.pw),
+            _ => {}
         }
         self.admitted_fullness = context.admitted_fullness(key.partition, quorum);
         assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
@@ -184,12 +193,14 @@ impl Copies {
 
     /// Sends the object to all replicas.
     #[inline]
-    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        if self.may_take_fast_path(context) {
+    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle, is_healthy: bool) {
+        if self.may_take_fast_path(context, is_healthy) {
             self.begin_fast_path();
             self.store_own_copy(context, id, None);
             self.batch_copies(context, id, self.other_slots(context.common.node));
-            self.tell_successors(context);
+            if !is_healthy {
+                self.tell_successors(context);
+            }
         } else {
             self.start_general_path(context, id);
         }
@@ -258,15 +269,22 @@ impl Copies {
 
     #[inline]
     fn may_batch(&self, context: &EventContext<'_>, replica: NodeId) -> bool {
+        self.fits_batch() && context.takes_batches(replica) && self.is_admitted_at(context, replica)
+    }
+
+    #[inline]
+    fn fits_batch(&self) -> bool {
         self.key.len() + self.object.len() <= COPY_BYTES_MAX
-            && context.takes_batches(replica)
-            && self.is_admitted_at(context, replica)
     }
 
     #[inline]
     fn batched_copy(&self, context: &EventContext<'_>, put: Handle) -> BatchedCopy<'_> {
         let kind = if self.is_claimed { EntryKind::Accept } else { EntryKind::Plain };
-        let mark = context.routes.standing(self.partition).mark;
+        self.batched_as(put, context.routes.standing(self.partition).mark, kind)
+    }
+
+    #[inline]
+    fn batched_as(&self, put: Handle, mark: Fingerprint, kind: EntryKind) -> BatchedCopy<'_> {
         let entry = BatchEntry { key: self.key(), mark, kind, object: &self.object };
         BatchedCopy { put, entry, is_early: self.is_early, is_overwrite: self.is_overwrite }
     }
@@ -408,10 +426,8 @@ impl Copies {
         assert!(self.open_hints & bit == 0, "a hint of its own is kept once");
         context.common.counters.hints_own += 1;
         self.open_hints |= bit;
-        let key = context.effects.write(|out| out.extend_from_slice(&self.key));
-        let object = context.effects.write(|out| out.extend_from_slice(&self.object));
         let home = Home::Hinted { partition: self.partition, target };
-        context.store_object(id.token(OWN_HINT | slot as u8), home, self.hash, (key, object));
+        context.store_copy_of(id.token(OWN_HINT | slot as u8), home, &self.key(), &self.object);
     }
 
     fn give_up(&self, context: &mut EventContext<'_>, node: NodeId) {
@@ -454,7 +470,7 @@ impl Copies {
     }
 
     /// Handles a node's acknowledgement or refusal of its copy.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn on_outcome(
         &mut self,
         context: &mut EventContext<'_>,
@@ -469,6 +485,7 @@ impl Copies {
         }
     }
 
+    #[inline(never)]
     fn tally_outcome(
         &mut self,
         context: &mut EventContext<'_>,

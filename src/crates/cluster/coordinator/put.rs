@@ -151,6 +151,7 @@ enum Lack {
 
 impl Put {
     /// Initializes the write.
+    #[inline]
     pub(crate) fn begin(&mut self, context: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let key = command.write.key;
         self.origin = command.origin;
@@ -301,8 +302,10 @@ impl Put {
             return;
         }
         self.quorum = context.current_quorum(self.quorum);
-        // A conditional accept has just been promised, and needs all replicas anyway.
-        if self.grant.is_none_or(|grant| grant.base.is_none()) && !self.has_nodes(context, fresh) {
+        let Quorum { n, w, pw, dw, .. } = self.quorum;
+        let healthy = context.healthy(self.partition).filter(|healthy| healthy.replicas.len() == usize::from(n));
+        let has_quorum = healthy.is_some() && self.grant.is_none() && w.max(pw).max(dw) <= n;
+        if !has_quorum && !self.has_nodes(context, fresh) {
             return;
         }
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
@@ -316,7 +319,7 @@ impl Put {
         }
         assert!(self.stamped.is_none() && !self.is_answered, "a write gets one dot, and before its reply");
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
-        let is_owner = context.preference_list(self.partition, self.quorum.n).owners.contains(&context.common.node);
+        let is_owner = healthy.is_some() || context.is_replica(self.partition, n);
         let grant = self.grant;
         match compose(
             context,
@@ -329,12 +332,9 @@ impl Put {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
-                self.copies.begin(context, &write.key, (self.quorum, self.deadline_us), self.kind());
+                self.copies.begin(context, &write.key, (self.quorum, self.deadline_us), self.kind(), healthy);
                 self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
-                if let Some(base) = grant.and_then(|grant| grant.base) {
-                    return self.propose(context, id, base);
-                }
-                self.copies.start(context, id);
+                self.copies.start(context, id, healthy.is_some());
                 if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
                     grant.tell_queue(
                         context,
@@ -367,7 +367,6 @@ impl Put {
     }
 
     /// Whether the write's quorum is up, and its promises hold. If not, the write waits or is refused.
-    #[inline]
     fn has_nodes(&mut self, context: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) -> bool {
         if self.grant.is_some() {
             self.quorum.pw = quorum_size(context.routes, self.partition, self.quorum.n, self.quorum.pw);
@@ -453,6 +452,7 @@ impl Put {
     }
 
     /// A replica has stored its copy or refused it.
+    #[inline(always)]
     pub(crate) fn on_outcome(
         &mut self,
         context: &mut EventContext<'_>,
@@ -578,7 +578,7 @@ impl Put {
     }
 
     /// Replies once the outcome is decided, and ends the write when nothing is left to do.
-    #[inline]
+    #[inline(always)]
     fn settle(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let is_over = context.now.steady_us >= self.deadline_us;
         let progress = if is_over { None } else { self.copies.progress(context, self.is_answered) };
@@ -647,11 +647,12 @@ impl Put {
             let object = ObjectView::checked_before(&self.copies.object);
             assert!(object.context().covers(dot), "the client's next write replaces this one");
             // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
-            let is_checked =
-                self.has_value && (self.is_blind || self.grant.is_some()) && context.reports_conflicts_to(asker.0);
-            match self.beside.max(beside).filter(|_| is_checked) {
-                None => context.answer_written(asker, dot, true, object.context().bytes()),
-                Some(newest) => context.answer_written_beside(asker, dot, object.context().bytes(), newest),
+            let is_checked = self.has_value && (self.is_blind || self.grant.is_some());
+            match self.beside.max(beside) {
+                Some(newest) if is_checked && context.reports_conflicts_to(asker.0) => {
+                    context.answer_written_beside(asker, dot, object.context().bytes(), newest);
+                }
+                _ => context.answer_written(asker, dot, true, object.context().bytes()),
             }
         } else {
             let mut seen = Vec::new();

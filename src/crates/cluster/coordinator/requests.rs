@@ -81,6 +81,7 @@ impl Requests {
     }
 
     /// The number of commands in flight.
+    #[inline(always)]
     pub(crate) fn len(&self) -> usize {
         self.puts.len() + self.gets.len() + self.digest_reads.reads + self.proposers.len() + self.forwards.len()
     }
@@ -94,7 +95,7 @@ impl Requests {
     /// Whether this node can coordinate the write as a replica now.
     pub(crate) fn is_put_coordinator(context: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
         let partition = command.write.key.partition;
-        let is_owner = context.preference_list(partition, command.quorum.n).owners.contains(&context.common.node);
+        let is_owner = context.is_replica(partition, command.quorum.n);
         let takes = command.write.wanted.only_removes() || context.store.takes_writes();
         let takes = takes && context.own_refusal(&command.write.key, &command.write.wanted).is_none();
         let takes = takes && !context.common.rebalancer.is_closed(partition);
@@ -126,10 +127,9 @@ impl Requests {
 
     /// A client of this node reads. Forwarded reads of a key that `is_hot` rotate over its replicas.
     pub(crate) fn on_get(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>, is_hot: bool) {
-        let list = context.preference_list(command.key.partition, command.quorum.n);
         if !self.has_room(context, 0) {
             context.answer_failed((command.origin, command.key.partition), Failure::Busy);
-        } else if list.owners.contains(&context.common.node) {
+        } else if context.is_replica(command.key.partition, command.quorum.n) {
             self.coordinate_get(context, command);
         } else {
             context.common.latencies.earn_hedge();
@@ -174,6 +174,9 @@ impl Requests {
             self.queue.wait(hash, id);
         } else {
             put.start(context, id, Some(&command.write));
+            if put.is_on_fast_path() {
+                return;
+            }
         }
         self.after_put(context, id);
     }
@@ -340,6 +343,7 @@ impl Requests {
     }
 
     /// Handles a replica's reply to a write.
+    #[inline(always)]
     pub(crate) fn on_outcome(
         &mut self,
         context: &mut EventContext<'_>,

@@ -61,7 +61,17 @@ struct Batch {
     writes: Vec<BatchedWrite>,
     /// The encoded entries, until then.
     entries: Vec<u8>,
+}
+
+/// An unsent batch. It has taken the contents of its slot.
+#[derive(Debug)]
+struct OpenBatch {
+    to: Destination,
+    id: Handle,
+    batch: Batch,
     has_only_overwrites: bool,
+    /// A Bloom filter of its keys, with one hash function.
+    key_filter: [u64; 4],
 }
 
 /// The receiver of a batch. Early acknowledgements do not wait for the others, so they have batches of their own.
@@ -77,26 +87,42 @@ struct Destination {
 pub(crate) struct WriteBatches {
     all: Slab<Batch>,
     /// The unsent batches, oldest first.
-    open: Vec<(Destination, Handle)>,
+    open: Vec<OpenBatch>,
 }
 
-impl Batch {
+/// The word and the bit of a key in [`OpenBatch::key_filter`].
+#[inline]
+fn filter_bit(hash: u128) -> (usize, u64) {
+    let byte = hash as u8;
+    (usize::from(byte / 64), 1 << (byte % 64))
+}
+
+impl OpenBatch {
     /// Whether a copy may join. The replica looks up all entries before it stores the first, so a key may occur again only
     /// where those lookups cannot matter (rule R4).
     #[inline]
     fn takes(&self, copy: &BatchedCopy<'_>) -> bool {
         let may_repeat_key = self.has_only_overwrites && copy.is_overwrite || bugs::BATCH_REPEATS_KEY.is_on();
-        self.writes.len() < BATCH_ENTRIES_MAX
-            && self.entries.len() + copy.entry.bytes() <= BATCH_BYTES_MAX
-            && (may_repeat_key || self.writes.iter().all(|write| write.hash != copy.entry.key.hash))
+        self.to.is_early == copy.is_early
+            && self.batch.writes.len() < BATCH_ENTRIES_MAX
+            && self.batch.entries.len() + copy.entry.bytes() <= BATCH_BYTES_MAX
+            && (may_repeat_key || !self.has_key(copy.entry.key.hash))
+    }
+
+    #[inline]
+    fn has_key(&self, hash: u128) -> bool {
+        let (word, bit) = filter_bit(hash);
+        self.key_filter[word] & bit != 0 && self.batch.writes.iter().any(|write| write.hash == hash)
     }
 
     #[inline]
     fn push(&mut self, copy: &BatchedCopy<'_>) {
         let BatchEntry { key: Key { partition, hash, .. }, mark, .. } = copy.entry;
-        self.has_only_overwrites = copy.is_overwrite && (self.has_only_overwrites || self.writes.is_empty());
-        self.writes.push(BatchedWrite { put: copy.put, mark, partition, hash });
-        copy.entry.write(&mut self.entries);
+        let (word, bit) = filter_bit(hash);
+        self.key_filter[word] |= bit;
+        self.has_only_overwrites &= copy.is_overwrite;
+        self.batch.writes.push(BatchedWrite { put: copy.put, mark, partition, hash });
+        copy.entry.write(&mut self.batch.entries);
     }
 }
 
@@ -152,34 +178,39 @@ impl EventContext<'_> {
 
     /// Sends a copy with the next batch to a node that [takes batches](Self::takes_batches). Returns false if it is a
     /// conditional accept for which there is no batch.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn batch_copy(&mut self, node: NodeId, copy: &BatchedCopy<'_>) -> bool {
         match self.batch_for(node, copy) {
-            Some(id) => self.common.write_batches.all.get(id).expect("it is open").push(copy),
+            Some(at) => self.common.write_batches.open[at].push(copy),
             None if matches!(copy.entry.kind, EntryKind::Conditional(_)) => return false,
             None => self.send_alone(node, copy.put, &copy.entry, copy.is_early),
         }
         true
     }
 
-    /// The open batch that takes a copy; `None` if the node's cores are unknown, or too many batches are in flight.
+    /// The index of the open batch that takes a copy; `None` if the node's cores are unknown, or too many batches are in flight.
     #[inline]
-    fn batch_for(&mut self, node: NodeId, copy: &BatchedCopy<'_>) -> Option<Handle> {
+    fn batch_for(&mut self, node: NodeId, copy: &BatchedCopy<'_>) -> Option<usize> {
         let core = self.routes.core_for_digests(node, copy.entry.key.partition)?;
-        let destination = Destination { node, core, is_early: copy.is_early };
-        let batches = &mut self.common.write_batches;
-        let is_same_link = |(open, _): &(Destination, Handle)| open.node == node && open.core == core;
-        if let Some(at) = batches.open.iter().position(is_same_link) {
-            let (open, id) = batches.open[at];
-            if open == destination && batches.all.get(id).expect("it is open").takes(copy) {
-                return Some(id);
-            }
+        let open = &self.common.write_batches.open;
+        let of_link = open.iter().position(|open| open.to.node == node && open.to.core == core);
+        match of_link {
+            Some(at) if open[at].takes(copy) => Some(at),
+            _ => self.open_batch(Destination { node, core, is_early: copy.is_early }, of_link),
+        }
+    }
+
+    /// Begins a batch, and sends the one that its link has had so far.
+    #[inline(never)]
+    fn open_batch(&mut self, to: Destination, replaced: Option<usize>) -> Option<usize> {
+        if let Some(at) = replaced {
             self.seal(at);
         }
-        let batches = &mut self.common.write_batches;
-        let id = batches.all.reserve()?;
-        batches.open.push((destination, id));
-        Some(id)
+        let WriteBatches { all, open } = &mut self.common.write_batches;
+        let id = all.reserve()?;
+        let batch = std::mem::take(all.get(id).expect("just allocated"));
+        open.push(OpenBatch { to, id, batch, has_only_overwrites: true, key_filter: [0; 4] });
+        Some(open.len() - 1)
     }
 
     /// Sends all open batches.
@@ -191,16 +222,16 @@ impl EventContext<'_> {
 
     /// Sends the open batches to a node, ahead of a message about several partitions.
     pub(crate) fn seal_batches_to(&mut self, node: NodeId) {
-        while let Some(at) = self.common.write_batches.open.iter().position(|(to, _)| to.node == node) {
+        while let Some(at) = self.common.write_batches.open.iter().position(|open| open.to.node == node) {
             self.seal(at);
         }
     }
 
     /// Sends the open batch that a message to a node would overtake, if there is one.
     pub(crate) fn seal_batch_before(&mut self, node: NodeId, partition: PartitionId) {
-        let WriteBatches { all, open, .. } = &mut self.common.write_batches;
-        let has_partition = |batch: &mut Batch| batch.writes.iter().any(|write| write.partition == partition);
-        let overtaken = open.iter().position(|(to, id)| to.node == node && all.get(*id).is_some_and(has_partition));
+        let has_partition = |batch: &Batch| batch.writes.iter().any(|write| write.partition == partition);
+        let open = &self.common.write_batches.open;
+        let overtaken = open.iter().position(|open| open.to.node == node && has_partition(&open.batch));
         if let Some(at) = overtaken
             && !bugs::MESSAGE_OVERTAKES_BATCH.is_on()
         {
@@ -209,8 +240,8 @@ impl EventContext<'_> {
     }
 
     fn seal(&mut self, at: usize) {
-        let (Destination { node, is_early, .. }, id) = self.common.write_batches.open.remove(at);
-        let mut batch = std::mem::take(self.common.write_batches.all.get(id).expect("it is open"));
+        let OpenBatch { to, id, mut batch, .. } = self.common.write_batches.open.remove(at);
+        let Destination { node, is_early, .. } = to;
         let encoded = WriteBatch::written(is_early, batch.writes.len(), &batch.entries);
         let first = batch.writes[0];
         let session = self.common.session;

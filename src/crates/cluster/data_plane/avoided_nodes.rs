@@ -72,6 +72,11 @@ impl AvoidedNodes {
         self.silent.retain(|silent| silent.node != node);
     }
 
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.silent.is_empty()
+    }
+
     /// Whether requests should not wait for the node.
     pub(crate) fn is_avoided(&self, node: NodeId, now_us: u64) -> bool {
         self.silent.iter().any(|silent| silent.node == node && now_us < silent.until_us)

@@ -274,11 +274,13 @@ impl Effects {
     }
 
     /// Adds an effect.
+    #[inline(always)]
     pub fn push(&mut self, effect: Effect) {
         self.list.push(effect);
     }
 
     /// Adds bytes, for effects that follow.
+    #[inline(always)]
     pub fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
         let start = self.bytes.len();
         write(&mut self.bytes);

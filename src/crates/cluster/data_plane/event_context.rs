@@ -35,7 +35,7 @@ use crate::paxos::Contention;
 use crate::paxos::acceptor::Acceptor;
 use crate::paxos::drain::Drain;
 use crate::paxos::lease::Leases;
-use crate::placement::route::{PreferenceList, Routes};
+use crate::placement::route::{HealthyPartition, PreferenceList, Routes, split_replicas};
 use crate::rebalance::handoff::Rebalancer;
 
 /// The state that a core's requests share.
@@ -149,6 +149,33 @@ impl<'a> EventContext<'a> {
         PreferenceList::new(self.routes, partition, n)
     }
 
+    /// A partition that is [healthy](Routes::healthy), and that this core is not handing off.
+    #[inline]
+    pub(crate) fn healthy(&self, partition: PartitionId) -> Option<HealthyPartition<'a>> {
+        if self.common.rebalancer.is_closed(partition) {
+            return None;
+        }
+        self.routes.healthy(partition, self.common.node)
+    }
+
+    /// Whether this node is among the first `n` replicas of a partition.
+    #[inline]
+    pub(crate) fn is_replica(&self, partition: PartitionId, n: u8) -> bool {
+        self.replicas(partition, n).contains(&self.common.node)
+    }
+
+    /// The replicas in the preference list.
+    #[inline]
+    pub(crate) fn replicas(&self, partition: PartitionId, n: u8) -> &'a [NodeId] {
+        split_replicas(self.routes.owners(partition), n).0
+    }
+
+    /// Whether no peer has timed out lately, is suspected, or is known to be full. Nor is this core full.
+    #[inline]
+    pub(crate) fn has_no_trouble(&self) -> bool {
+        self.common.silent.is_empty() && self.suspects().is_empty() && self.common.fullness.is_empty()
+    }
+
     /// A request's quorum under these routes. It was chosen earlier or at another node, and the replication factor may
     /// have changed since, or a cluster with fewer members than that may have grown.
     #[inline]
@@ -157,6 +184,7 @@ impl<'a> EventContext<'a> {
     }
 
     /// The policy of a key, as far as this node knows it.
+    #[inline(always)]
     pub(crate) fn policy(&self, key: &[u8]) -> &Policy {
         self.routes.keyspaces().policy(key)
     }
@@ -406,7 +434,16 @@ impl<'a> EventContext<'a> {
         self.send(to, asked.partition, &span);
     }
 
+    /// Stores an object.
+    #[inline(always)]
+    pub(crate) fn store_copy_of(&mut self, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
+        let key_span = self.effects.write(|out| out.extend_from_slice(key.bytes));
+        let object_span = self.effects.write(|out| out.extend_from_slice(object));
+        self.store_object(token, home, key.hash, (key_span, object_span));
+    }
+
     /// Stores an object whose bytes are in the effects already.
+    #[inline(always)]
     pub(crate) fn store_object(&mut self, token: StoreToken, home: Home, hash: u128, (key, object): (Span, Span)) {
         assert!(!object.is_empty(), "a store merges an object, which is never empty");
         assert!(
@@ -435,6 +472,7 @@ impl<'a> EventContext<'a> {
     }
 
     /// Replies that a write has met its quorum.
+    #[inline(always)]
     pub(crate) fn answer_written(
         &mut self,
         (origin, partition): (Origin, PartitionId),

@@ -59,7 +59,7 @@ pub(crate) struct FullnessReports {
 impl FullnessReports {
     /// Whether no core is known to be full.
     #[inline]
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.own.is_none() && self.peers.is_empty()
     }
 

@@ -30,8 +30,8 @@ pub const LEAF_BITS_MAX: u32 = 16;
 
 /// The synchronous operations of the local store.
 ///
-/// Only the three optimisations have defaults, [`Store::object_at_once`], [`Store::has_only`] and [`Store::key_count`],
-/// and the methods of a cache and of a full store, which describe one that never evicts or fills up. Every other method
+/// Only optimisations have defaults, such as [`Store::object_at_once`] and [`Store::has_only`], and the methods of a
+/// cache and of a full store, which describe one that never evicts or fills up. Every other method
 /// guards data, so a store or a wrapper that omits one must not compile.
 pub trait Store {
     /// Overwrites `versions` with the key's versions in `home`.
@@ -46,6 +46,11 @@ pub trait Store {
     /// True only if this is the key's only sibling in the local replica, and the key has no hint. A store may always
     /// return false: the protocol then calls [`Store::versions`].
     fn has_only(&self, _key: &Key<'_>, _dot: Dot) -> bool {
+        false
+    }
+
+    /// As [`Store::has_only`], and the key's whole context is below `clock`. A store may always return false.
+    fn has_only_below(&self, _key: &Key<'_>, _dot: Dot, _clock: Clock) -> bool {
         false
     }
 

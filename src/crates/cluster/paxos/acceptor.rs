@@ -126,7 +126,11 @@ pub fn has_claimed(object: &[u8]) -> bool {
 }
 
 /// Whether this node is an acceptor of a partition, for a proposer whose routes have the fingerprint `mark`.
+#[inline]
 pub(crate) fn is_acceptor(context: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
+    if context.healthy(partition).is_some_and(|healthy| healthy.mark == mark) {
+        return true;
+    }
     let is_same = context.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
     is_same
         && context.takes(partition)
@@ -243,6 +247,11 @@ impl Promise {
     fn has_ended(&self) -> bool {
         self.ballot.actor == Actor::CLAIMS || self.committed == self.ballot.clock
     }
+
+    /// Whether a conditional accept would disturb the round that it was given to.
+    fn is_busy(&self) -> bool {
+        self.conditional == Conditional::Held || !self.has_ended() && !bugs::CONDITIONAL_PREEMPTS_ROUND.is_on()
+    }
 }
 
 /// The promises of one core.
@@ -271,6 +280,7 @@ fn bound_of_earlier_runs(unix_ms: u64) -> Clock {
 impl Acceptor {
     /// The clock up to which any ballot may have been promised. The first call fixes it: earlier runs have promised
     /// nothing above it. The later that call, the further ballots are pushed ahead of the wall clock.
+    #[inline]
     pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
         let before_start = *self.before_start.get_or_insert_with(|| {
             self.forgotten = if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock() };
@@ -309,6 +319,7 @@ impl Acceptor {
     }
 
     /// A majority has accepted the write of a ballot.
+    #[inline(always)]
     pub(crate) fn note_committed(&mut self, hash: u128, ballot: Clock) {
         if let Some(promise) = self.of_mut(hash) {
             promise.committed = promise.committed.max(ballot);
@@ -339,19 +350,21 @@ impl Acceptor {
     }
 
     /// The clock that a new ballot of a key has to exceed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn promised_to(&mut self, store: &dyn Store, unix_ms: u64, hash: u128) -> Clock {
         let forgotten = self.begin(store, unix_ms);
         self.of(hash).map_or(forgotten, |promise| promise.ballot.clock)
     }
 
     /// Promises this node's own ballot for a conditional accept, and holds the key. Returns false if it may not.
+    #[inline(always)]
     pub(crate) fn hold(&mut self, store: &dyn Store, unix_ms: u64, hash: u128, ballot: Dot) -> bool {
         let conditional = if bugs::PROPOSER_DOES_NOT_HOLD.is_on() { Conditional::No } else { Conditional::Held };
         self.give_if_free((store, unix_ms), hash, ballot, conditional, 0)
     }
 
     /// Promises the ballot of another node's conditional accept. Returns false if it may not.
+    #[inline(always)]
     pub(crate) fn accept_if_free(
         &mut self,
         time: (&dyn Store, u64),
@@ -364,7 +377,7 @@ impl Acceptor {
     }
 
     /// No majority has promised such a ballot yet. So it must be strictly above the promise, or two writes could share a dot.
-    #[inline]
+    #[inline(always)]
     fn give_if_free(
         &mut self,
         (store, unix_ms): (&dyn Store, u64),
@@ -374,24 +387,28 @@ impl Acceptor {
         contended_until_us: u64,
     ) -> bool {
         let forgotten = self.begin(store, unix_ms);
-        let before = self.of(hash);
-        let promised = before.map_or(forgotten, |promise| promise.ballot.clock);
-        let is_above = ballot.clock > promised || bugs::CONDITIONAL_BALLOT_NOT_ABOVE_PROMISE.is_on();
-        let is_busy = before.is_some_and(|promise| {
-            promise.conditional == Conditional::Held
-                || !promise.has_ended() && !bugs::CONDITIONAL_PREEMPTS_ROUND.is_on()
-        });
-        if !is_above || is_busy {
-            return false;
+        let new = Promise { ballot, committed: Clock::ZERO, conditional, contended_until_us };
+        let is_above = |promised| ballot.clock > promised || bugs::CONDITIONAL_BALLOT_NOT_ABOVE_PROMISE.is_on();
+        let may_replace = |before: &Promise| is_above(before.ballot.clock) && !before.is_busy();
+        if let Some(promise) = self.newer.get_mut(&hash) {
+            if !may_replace(promise) {
+                return false;
+            }
+            *promise = Promise { committed: promise.committed, ..new };
+            self.highest = self.highest.max(ballot.clock);
+            return true;
         }
-        let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
-        self.insert(hash, Promise { ballot, committed, conditional, contended_until_us });
+        match self.older.get(&hash) {
+            Some(before) if may_replace(before) => self.insert(hash, Promise { committed: before.committed, ..new }),
+            None if is_above(forgotten) => self.insert(hash, new),
+            _ => return false,
+        }
         true
     }
 
     /// Whether this node's promise is still that of a conditional accept which it has taken from this proposer.
     pub(crate) fn has_accepted(&self, hash: u128, ballot: Clock, proposer: NodeId) -> bool {
-        let is_it = |it: Promise| it.ballot.clock == ballot && it.conditional == Conditional::AcceptedFrom(proposer);
+        let is_it = |it: &Promise| it.ballot.clock == ballot && it.conditional == Conditional::AcceptedFrom(proposer);
         self.of(hash).is_some_and(is_it)
     }
 
@@ -401,6 +418,7 @@ impl Acceptor {
     }
 
     /// Ends the hold of a ballot, if there is one. Returns whether the key is still promised to it.
+    #[inline(always)]
     pub(crate) fn end_hold(&mut self, hash: u128, ballot: Dot) -> bool {
         let Some(promise) = self.of_mut(hash).filter(|promise| promise.ballot == ballot) else { return false };
         promise.conditional = Conditional::No;
@@ -410,21 +428,23 @@ impl Acceptor {
     /// Looks keys up in one short loop, so that their cache misses overlap.
     pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = u128>) {
         for hash in hashes {
-            std::hint::black_box((self.newer.contains_key(&hash), self.older.contains_key(&hash)));
+            std::hint::black_box(self.of(hash).is_some());
         }
     }
 
-    fn of(&self, hash: u128) -> Option<Promise> {
-        self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied()
+    #[inline(always)]
+    fn of(&self, hash: u128) -> Option<&Promise> {
+        self.newer.get(&hash).or_else(|| self.older.get(&hash))
     }
 
+    #[inline(always)]
     fn of_mut(&mut self, hash: u128) -> Option<&mut Promise> {
         self.newer.get_mut(&hash).or_else(|| self.older.get_mut(&hash))
     }
 
     /// Promises a key to a ballot, in memory. On rejection, returns the clock that a ballot must exceed.
     pub(crate) fn give(&mut self, (store, unix_ms): (&dyn Store, u64), hash: u128, ballot: Dot) -> Result<(), Clock> {
-        let (forgotten, before) = (self.begin(store, unix_ms), self.of(hash));
+        let (forgotten, before) = (self.begin(store, unix_ms), self.of(hash).copied());
         let known = before.map(|promise| promise.ballot);
         // A remembered promise is the key's highest, whatever was evicted for other keys since.
         if known.is_none() && ballot.clock <= forgotten {

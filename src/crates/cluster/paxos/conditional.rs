@@ -29,6 +29,7 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::versions::Versions;
 use crate::paxos::acceptor::{Grant, is_acceptor, promises_needed};
 use crate::paxos::unsynced::UnsyncedVersions;
+use crate::placement::route::HealthyPartition;
 
 /// A command is sent only if every other replica has replied within this time and two round trips. Otherwise a node that is
 /// cut off would leave its commands in doubt, which a prepare phase refuses unsent (rule C8).
@@ -68,7 +69,7 @@ pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum
             || context.common.latencies.has_replied(*replica, heard_since_us)
             || bugs::CONDITIONAL_TO_SILENT_REPLICAS.is_on()
     };
-    let replicas = context.routes.owners(key.partition);
+    let Some(HealthyPartition { replicas, .. }) = context.healthy(key.partition) else { return false };
     applies(context, replicas, quorum)
         && replicas.iter().all(is_heard)
         && context.common.acceptor.is_free(key.hash, now_us)
@@ -82,39 +83,47 @@ pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum
 fn applies(context: &EventContext<'_>, replicas: &[NodeId], quorum: Quorum) -> bool {
     replicas.len() == usize::from(quorum.n)
         && (promises_needed(quorum).max(quorum.dw) == 2 || bugs::CONDITIONAL_WITHOUT_MAJORITY.is_on())
-        && replicas.contains(&context.common.node)
         && context.routes.supports(Feature::ConditionalAccepts)
         && !context.store.evicts()
 }
 
-/// Whether this node may take part in a conditional accept under a fingerprint (rule C7).
+/// Whether a partition's state lets this node take part in a conditional accept under a fingerprint (rule C7).
 #[inline]
-fn takes_part(context: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
-    let is_complete =
-        is_acceptor(context, partition, mark) && context.is_complete_replica(partition, context.common.node);
-    (is_complete || bugs::PARTIAL_REPLICA_SAYS_YES.is_on())
-        && !context.common.drain.includes(partition)
+fn is_complete_acceptor(context: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
+    context.healthy(partition).is_some_and(|healthy| healthy.mark == mark)
+        || is_acceptor(context, partition, mark) && context.is_complete_replica(partition, context.common.node)
+        || bugs::PARTIAL_REPLICA_SAYS_YES.is_on()
+}
+
+/// Whether this core's state does. Its fullness is that of the last refresh.
+#[inline]
+fn is_ready(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    !context.common.drain.includes(partition)
         && !context.common.awaits_clocks
-        && context.refresh_fullness().is_none()
+        && context.fullness_of(context.common.node, partition).is_none()
 }
 
 /// Takes a ballot for a write on this base, promises it and holds the key (rule C1). Returns `None` if the command needs a
 /// classic round.
+#[inline]
 pub(crate) fn propose(
     context: &mut EventContext<'_>,
     write: &WriteRef<'_>,
     base: Base,
+    healthy: HealthyPartition<'_>,
     quorum: Quorum,
 ) -> Option<Grant> {
     let key = &write.key;
     let seen = write.context.expect("a client writes what it has read");
     assert!(base.0.is_none_or(|dot| seen.covers(dot)), "a conditional accept replaces its base");
-    let state = context.routes.standing(key.partition);
-    let is_able = applies(context, context.routes.owners(key.partition), context.current_quorum(quorum))
+    // A proposal stores nothing here before its first yes, so one reading serves a whole batch.
+    if !context.common.write_batches.has_open() {
+        context.refresh_fullness();
+    }
+    let is_able = applies(context, healthy.replicas, quorum)
         && write.bytes() < COPY_BYTES_MAX
         && context.common.limits.takes_value(write.wanted.value)
-        && !state.is_moving
-        && takes_part(context, key.partition, state.mark)
+        && is_ready(context, key.partition)
         && context.can_propose();
     if !is_able || !has_only(context, key, base) || base.is_unsynced(context, key) {
         return None;
@@ -122,12 +131,13 @@ pub(crate) fn propose(
     let common = &mut *context.common;
     let promised = common.acceptor.promised_to(&*context.store, context.now.unix_ms, key.hash);
     let above = (context.now.unix_ms, promised.max(seen.highest()));
-    let ballot = common.dots.stamp(context.store, above, (key.partition, true, state.lost_by), context.effects).ok()?;
+    let place = (key.partition, true, healthy.lost_by);
+    let ballot = common.dots.stamp(context.store, above, place, context.effects).ok()?;
     let is_kept = context.store.keep_clock(ballot.clock) || bugs::CONDITIONAL_BALLOT_NOT_KEPT.is_on();
     if !is_kept || !common.acceptor.hold(&*context.store, context.now.unix_ms, key.hash, ballot) {
         return None;
     }
-    Some(Grant { ballot, mark: state.mark, extended_until_us: None, queued_at: None, base: Some(base) })
+    Some(Grant { ballot, mark: healthy.mark, extended_until_us: None, queued_at: None, base: Some(base) })
 }
 
 /// Whether the base is this node's only version, in its replica and in its hints.
@@ -141,29 +151,38 @@ fn has_only(context: &mut EventContext<'_>, key: &Key<'_>, base: Base) -> bool {
 }
 
 /// Decides on another node's conditional accept, and promises its ballot if this node is to store the object (rule C2).
+/// The caller has refreshed this core's fullness during this event.
+#[inline]
 pub(crate) fn accept(
     context: &mut EventContext<'_>,
     (from, mark): (NodeId, Fingerprint),
     key: &Key<'_>,
     base: Base,
-    object: &[u8],
+    object: ObjectView<'_>,
 ) -> bool {
-    let Some(written) = ObjectView::checked_before(object).only_sibling().map(|only| only.dot) else { return false };
-    if written.actor != Actor::CLAIMS || !takes_part(context, key.partition, mark) {
+    let Some(written) = object.only_sibling().map(|only| only.dot) else { return false };
+    if written.actor != Actor::CLAIMS
+        || !is_complete_acceptor(context, key.partition, mark)
+        || !is_ready(context, key.partition)
+    {
         return false;
     }
-    let common = &mut *context.common;
-    common.held.look_up(&*context.store, key);
-    let versions = &common.held.versions;
-    // The context cannot stand in for the base: all Paxos writes share an actor, so it also covers those that it lacks.
-    let has_base = base.is_all_of(versions) || bugs::BASE_NOT_CHECKED.is_on();
-    if !has_base {
-        // The proposer sends an entry again if its connection has broken.
-        return Base(Some(written)).is_all_of(versions) && common.acceptor.has_accepted(key.hash, written.clock, from);
+    if !base.0.is_some_and(|dot| context.store.has_only_below(key, dot, written.clock)) {
+        let common = &mut *context.common;
+        common.held.look_up(&*context.store, key);
+        let versions = &common.held.versions;
+        // The context cannot stand in for the base: all Paxos writes share an actor, so it also covers those that it lacks.
+        if !base.is_all_of(versions) && !bugs::BASE_NOT_CHECKED.is_on() {
+            // The proposer sends an entry again if its connection has broken.
+            return Base(Some(written)).is_all_of(versions)
+                && common.acceptor.has_accepted(key.hash, written.clock, from);
+        }
+        if written.clock <= versions.context.highest() {
+            return false;
+        }
     }
-    let is_above_all = written.clock > versions.context.highest().max(context.store.settled_to(key.partition));
     let contended_until_us = contended_until_us(context);
-    is_above_all
+    written.clock > context.store.settled_to(key.partition)
         && !base.is_unsynced(context, key)
         && (context.store.keep_clock(written.clock) || bugs::CONDITIONAL_BALLOT_NOT_KEPT.is_on())
         && context.common.acceptor.accept_if_free(
@@ -175,6 +194,7 @@ pub(crate) fn accept(
 }
 
 /// Ends the proposer's hold after the first yes. Returns whether it may accept its own write (rule C6).
+#[inline]
 pub(crate) fn accept_own(context: &mut EventContext<'_>, key: &Key<'_>, grant: Grant) -> bool {
     let is_promised = context.common.acceptor.end_hold(key.hash, grant.ballot) || bugs::OWN_ACCEPT_UNCHECKED.is_on();
     is_promised && is_acceptor(context, key.partition, grant.mark) && context.store.takes_hint(grant.ballot)

@@ -38,6 +38,16 @@ pub struct PartitionState {
     pub lost_by: u16,
 }
 
+/// A partition whose requests need no special care: see [`Routes::healthy`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HealthyPartition<'a> {
+    pub(crate) replicas: &'a [NodeId],
+    /// See [`PartitionState::mark`].
+    pub(crate) mark: Fingerprint,
+    /// See [`PartitionState::lost_by`].
+    pub(crate) lost_by: u16,
+}
+
 /// The control plane's current view of the ring, the replica states and liveness. It changes only between events.
 pub trait Routes {
     /// The serving replicas of a partition, in order: as many as its largest replication factor, capped at the number
@@ -93,6 +103,12 @@ pub trait Routes {
     #[doc(hidden)]
     fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
         serves_complete(self, partition, node)
+    }
+
+    /// A partition's replicas, provided that the node `own` is one of them, that all are complete, up and take batches of
+    /// writes, and that the partition is not rebalancing. Nearly every request finds that, and so needs no other lookup.
+    fn healthy(&self, partition: PartitionId, own: NodeId) -> Option<HealthyPartition<'_>> {
+        find_healthy(self, partition, own)
     }
 
     /// Whether some member speaks only protocol version 1.
@@ -205,6 +221,32 @@ pub(crate) fn serves_complete(routes: &(impl Routes + ?Sized), partition: Partit
     position.is_some_and(|position| routes.standing(partition).whole >> position & 1 == 1)
 }
 
+/// See [`Routes::healthy`].
+pub(crate) fn find_healthy(
+    routes: &(impl Routes + ?Sized),
+    partition: PartitionId,
+    own: NodeId,
+) -> Option<HealthyPartition<'_>> {
+    let state = routes.standing(partition);
+    let replicas = routes.owners(partition);
+    let is_healthy = |(slot, replica): (usize, &NodeId)| {
+        let takes_batches = || routes.is_up(*replica) && routes.supports_with(*replica, Feature::WriteBatches);
+        state.whole >> slot & 1 == 1 && (*replica == own || takes_batches())
+    };
+    let is_settled = !state.is_moving && routes.successors(partition).is_empty();
+    if is_settled && replicas.contains(&own) && replicas.iter().enumerate().all(is_healthy) {
+        Some(HealthyPartition { replicas, mark: state.mark, lost_by: state.lost_by })
+    } else {
+        None
+    }
+}
+
+/// The replicas of keys with replication factor `n`, and the partition's further ones.
+#[inline]
+pub(crate) fn split_replicas(replicas: &[NodeId], n: u8) -> (&[NodeId], &[NodeId]) {
+    replicas.split_at(usize::from(n).clamp(1, crate::base::limits::COPIES_MAX).min(replicas.len()))
+}
+
 /// The preference list of a key: its `n` replicas, then the fallbacks for a sloppy quorum.
 #[derive(Clone, Copy)]
 pub(crate) struct PreferenceList<'a> {
@@ -217,9 +259,7 @@ pub(crate) struct PreferenceList<'a> {
 impl<'a> PreferenceList<'a> {
     /// The list for keys with replication factor `n`.
     pub(crate) fn new(routes: &'a dyn Routes, partition: PartitionId, n: u8) -> Self {
-        let owners = routes.owners(partition);
-        let n = usize::from(n).clamp(1, crate::base::limits::COPIES_MAX).min(owners.len());
-        let (owners, others) = owners.split_at(n);
+        let (owners, others) = split_replicas(routes.owners(partition), n);
         let fallbacks = routes.fallbacks(partition);
         debug_assert!(
             !fallbacks.iter().any(|node| owners.contains(node)),

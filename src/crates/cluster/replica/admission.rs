@@ -11,8 +11,26 @@ use crate::gc::purged_versions::{Left, without_purged};
 use crate::replica::revival::{has_rewrite, without_revived};
 
 /// The part of an object that this node stores as a replica. `rest` is scratch.
-#[inline]
+#[inline(always)]
 pub(crate) fn admit<'a>(
+    context: &mut EventContext<'_>,
+    key: &Key<'_>,
+    object: ObjectView<'a>,
+    rest: &'a mut Vec<u8>,
+) -> Left<'a> {
+    // Nearly every write is one new value.
+    if let Some(only) = object.only_sibling()
+        && only.value.is_some()
+        && only.copy_of().is_none()
+        && only.dot.clock > context.store.floor(key.partition)
+    {
+        return Left::Object(object.bytes());
+    }
+    admit_any(context, key, object.bytes(), rest)
+}
+
+/// As [`admit`], for a checked object or none.
+pub(crate) fn admit_any<'a>(
     context: &mut EventContext<'_>,
     key: &Key<'_>,
     object: &'a [u8],
@@ -42,7 +60,7 @@ fn merge_without_revived(context: &mut EventContext<'_>, key: &Key<'_>, object: 
     if view.siblings().any(|sibling| sibling.value.is_some()) {
         return None;
     }
-    newest_beside(context, key, object)?;
+    newest_beside(context, key, view)?;
     let mut own = Vec::new();
     if !context.store.object_at_once(home, key, &mut own) || !has_rewrite(&own) {
         return None;
@@ -55,8 +73,8 @@ fn merge_without_revived(context: &mut EventContext<'_>, key: &Key<'_>, object: 
 /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
 /// write must get a later timestamp than theirs (rule S16).
 #[inline]
-pub(crate) fn newest_beside(context: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
-    let seen = ObjectView::checked_before(object).context();
+pub(crate) fn newest_beside(context: &EventContext<'_>, key: &Key<'_>, object: ObjectView<'_>) -> Option<Dot> {
+    let seen = object.context();
     if context.store.is_covered_by(key, seen) {
         return None;
     }

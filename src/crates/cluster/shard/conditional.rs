@@ -30,7 +30,7 @@ impl Shard {
     }
 
     /// Commits a write as a CASPaxos round, provided that `base` is the key's only version. With `None` the key must be
-    /// unknown. The write's context covers the base (asserted).
+    /// unknown. The write's context includes that of the object from [`Shard::read_if_free`].
     ///
     /// The reply is that of [`crate::data_plane::event::Event::ClaimedPut`]. After any failure but
     /// [`crate::data_plane::effect::Failure::InDoubt`], no node has stored the write, and its command may run again.

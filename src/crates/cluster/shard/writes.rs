@@ -65,6 +65,7 @@ impl Parts {
     fn on_write_batch(&mut self, context: &mut EventContext<'_>, from: NodeId, header: &Header, batch: WriteBatch<'_>) {
         let is_admitted = context.routes.supports_with(from, Feature::FullnessReports);
         let mut request = self.replica.begin_writes(from, header, true);
+        let mut knows_fullness = false;
         for entry in batch.entries() {
             context.common.peer_requests += 1;
             let partition = entry.key.partition;
@@ -82,6 +83,10 @@ impl Parts {
                 is_early: batch.is_early,
                 is_admitted,
             };
+            if mode.base.is_some() && !knows_fullness {
+                context.refresh_fullness();
+                knows_fullness = true;
+            }
             self.add_write(context, &mut request, (from, header), mode, &entry.key, entry.object);
         }
         self.replica.submit_writes(context, request);

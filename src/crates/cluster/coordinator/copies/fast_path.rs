@@ -38,11 +38,12 @@ pub(crate) enum Progress {
 
 impl Copies {
     #[inline]
-    pub(crate) fn may_take_fast_path(&self, context: &EventContext<'_>) -> bool {
+    pub(crate) fn may_take_fast_path(&self, context: &EventContext<'_>, is_healthy: bool) -> bool {
         let own = context.common.node;
-        self.owners.contains(&own)
-            && self.tally.counts_all_owners()
-            && self.owners.iter().all(|owner| *owner == own || self.may_batch(context, *owner))
+        let may_batch_all = || self.owners.iter().all(|owner| *owner == own || self.may_batch(context, *owner));
+        self.tally.counts_all_owners()
+            && (is_healthy && context.has_no_trouble() && self.fits_batch()
+                || self.owners.contains(&own) && may_batch_all())
     }
 
     #[inline]
@@ -54,9 +55,8 @@ impl Copies {
     #[inline]
     pub(crate) fn store_own_copy(&mut self, context: &mut EventContext<'_>, id: Handle, admitted: Option<&[u8]>) {
         self.is_own_open = true;
-        let key = context.effects.write(|out| out.extend_from_slice(&self.key));
-        let object = context.effects.write(|out| out.extend_from_slice(admitted.unwrap_or(&self.object)));
-        context.store_object(self.own_token(context, id), Home::Owned(self.partition), self.hash, (key, object));
+        let token = self.own_token(context, id);
+        context.store_copy_of(token, Home::Owned(self.partition), &self.key(), admitted.unwrap_or(&self.object));
         if mutated(Mutation::AckBeforeStored) {
             self.count_on_fast_path(context.common.node, context.routes.standing(self.partition).mark, true);
         }
@@ -84,11 +84,22 @@ impl Copies {
 
     /// Sends the copies of some slots as conditional accepts. Returns the slots for which that has worked.
     #[inline]
-    pub(crate) fn batch_conditional(&self, context: &mut EventContext<'_>, id: Handle, slots: u32, base: Base) -> u32 {
-        let mut copy = self.batched_copy(context, id);
-        copy.entry.kind = EntryKind::Conditional(base);
-        let sent = self.owners_in(slots).filter(|owner| context.batch_copy(*owner, &copy));
-        sent.fold(0, |slots, owner| slots | self.slot_bit(owner))
+    pub(crate) fn batch_conditional(
+        &self,
+        context: &mut EventContext<'_>,
+        id: Handle,
+        slots: u32,
+        mark: Fingerprint,
+        base: Base,
+    ) -> u32 {
+        let copy = self.batched_as(id, mark, EntryKind::Conditional(base));
+        let mut sent = 0;
+        for (slot, owner) in self.owners.iter().enumerate() {
+            if slots >> slot & 1 == 1 && context.batch_copy(*owner, &copy) {
+                sent |= 1 << slot;
+            }
+        }
+        sent
     }
 
     /// Sends an accept to the slots that have refused or missed it as a conditional one.
@@ -144,7 +155,7 @@ impl Copies {
     }
 
     /// The state of a write on the fast path; `None` if only the general path can decide it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn progress(&self, context: &EventContext<'_>, is_answered: bool) -> Option<Progress> {
         let Acks { stored, durable } = self.fast_path?;
         let is_complete = stored == (1 << self.owners.len()) - 1;
@@ -161,10 +172,18 @@ impl Copies {
     }
 
     /// Whether the cluster has zones, and these slots are all in one of them.
-    #[inline]
+    #[inline(always)]
     fn is_in_one_zone(&self, context: &EventContext<'_>, slots: u32) -> bool {
-        let mut zones = self.owners_in(slots).filter_map(|owner| context.routes.zone(owner));
-        self.quorum.w > 1 && zones.next().is_some_and(|first| zones.all(|zone| zone == first))
+        let mut only_zone = None;
+        for (slot, owner) in self.owners.iter().enumerate() {
+            if slots >> slot & 1 == 1
+                && let Some(zone) = context.routes.zone(*owner)
+                && zone != *only_zone.get_or_insert(zone)
+            {
+                return false;
+            }
+        }
+        self.quorum.w > 1 && only_zone.is_some()
     }
 
     pub(crate) fn owners_in(&self, slots: u32) -> impl Iterator<Item = NodeId> {
@@ -178,6 +197,7 @@ impl Copies {
     }
 
     /// Enters the requests and the acknowledgements so far into the tally, unless the write has left the fast path before.
+    #[inline(never)]
     pub(crate) fn leave_fast_path(&mut self, context: &EventContext<'_>) {
         let Some(Acks { stored, durable }) = self.fast_path.take() else { return };
         self.due_us.clear();

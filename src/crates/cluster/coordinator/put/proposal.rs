@@ -14,21 +14,25 @@ use super::{Phase, Put};
 use crate::base::ids::NodeId;
 use crate::base::slab::Handle;
 use crate::bugs;
+use crate::coordinator::compose::{WriteRef, compose_successor};
+use crate::coordinator::copies::WriteKind;
 use crate::coordinator::read_repair::repair_now;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
-use crate::data_plane::event::Key;
+use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{Refusal, WriteOutcome};
 use crate::gc::purged_versions::Left;
 use crate::paxos::acceptor::Grant;
 use crate::paxos::conditional::{self, Base};
 use crate::paxos::lease::lease_us;
+use crate::placement::route::HealthyPartition;
 use crate::replica::admission::{admit, newest_beside};
 
 /// The other replicas of a conditional accept, one bit for each slot.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Proposal {
+    others: u32,
     /// Those that have not answered the condition.
     unanswered: u32,
     /// Those of them whose entry or reply may be lost.
@@ -38,22 +42,42 @@ pub(super) struct Proposal {
 }
 
 impl Put {
-    /// Sends a composed write to the other replicas, on the condition that they have its base.
-    pub(super) fn propose(&mut self, context: &mut EventContext<'_>, id: Handle, base: Base) {
-        if !self.copies.may_take_fast_path(context) {
-            self.stamped = None;
+    /// Sends a write that has its grant to the other replicas, on the condition that they have its base.
+    #[inline]
+    pub(crate) fn propose(
+        &mut self,
+        context: &mut EventContext<'_>,
+        id: Handle,
+        write: &WriteRef<'_>,
+        healthy: HealthyPartition<'_>,
+        quorum: Quorum,
+    ) {
+        let (grant, base) = self.conditional_grant();
+        if context.now.steady_us >= self.deadline_us {
+            return self.refuse(context, Failure::Busy);
+        }
+        let Ok(composed) = compose_successor(context, write, grant, self.deadline_us, &mut self.copies.object) else {
+            return self.refuse(context, Failure::NotCoordinating);
+        };
+        self.quorum = quorum;
+        self.copies.begin(context, &write.key, (quorum, self.deadline_us), WriteKind::Accept, Some(healthy));
+        if !self.copies.may_take_fast_path(context, true) {
             return self.refuse(context, Failure::NotCoordinating);
         }
+        self.stamped = Some(composed);
+        self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
         self.phase = Phase::Proposing;
         self.copies.begin_fast_path();
         let others = self.copies.other_slots(context.common.node);
-        self.proposal.unanswered = self.copies.batch_conditional(context, id, others, base);
+        self.proposal.others = others;
+        self.proposal.unanswered = self.copies.batch_conditional(context, id, others, grant.mark, base);
         self.end_if_all_answered(context);
         if bugs::PROPOSER_STORES_AT_ONCE.is_on() {
             repair_now(context, &self.copies.key(), &self.copies.object, std::iter::once(context.common.node));
         }
     }
 
+    #[inline]
     fn conditional_grant(&self) -> (Grant, Base) {
         self.grant.and_then(|grant| Some((grant, grant.base?))).expect("a proposal has a ballot and a base")
     }
@@ -102,7 +126,7 @@ impl Put {
         self.store_own_copy(context, id);
         let in_flight = self.proposal.unanswered & !self.proposal.lost;
         self.proposal.unanswered = in_flight;
-        self.send_accepts(context, id, self.copies.other_slots(context.common.node) & !accepted & !in_flight);
+        self.send_accepts(context, id, self.proposal.others & !accepted & !in_flight);
     }
 
     /// Sends the write without its condition, now that its prepare phase is complete.
@@ -131,11 +155,12 @@ impl Put {
             return self.copies.store_own_copy(context, id, None);
         }
         let mut rest = Vec::new();
-        let Left::Object(admitted) = admit(context, &key, &self.copies.object, &mut rest) else {
+        let object = ObjectView::checked_before(&self.copies.object);
+        let Left::Object(admitted) = admit(context, &key, object, &mut rest) else {
             return self.copies.skip_own_copy(context);
         };
         let admitted = admitted.to_vec();
-        self.beside = newest_beside(context, &key, &self.copies.object);
+        self.beside = newest_beside(context, &key, object);
         self.copies.store_own_copy(context, id, Some(&admitted));
     }
 
@@ -192,7 +217,7 @@ impl Put {
 
     /// Whether the client can settle the write by its receipt sooner than a suspect would answer.
     pub(super) fn is_proposal_stuck(&self, context: &EventContext<'_>) -> bool {
-        let has_answer = self.proposal.unanswered != self.copies.other_slots(context.common.node);
+        let has_answer = self.proposal.unanswered != self.proposal.others;
         self.options.has(RequestOptions::HAS_RECEIPT)
             && has_answer
             && self.copies.owners_in(self.proposal.unanswered).all(|node| context.is_suspected(node))
@@ -214,7 +239,7 @@ impl Put {
         // The entry must carry the fingerprint under which this node has promised.
         if context.routes.standing(self.partition).mark == grant.mark {
             context.common.counters.copies_again += u64::from(self.proposal.lost.count_ones());
-            self.proposal.lost &= !self.copies.batch_conditional(context, id, self.proposal.lost, base);
+            self.proposal.lost &= !self.copies.batch_conditional(context, id, self.proposal.lost, grant.mark, base);
         }
         self.wake_us = self.deadline_us.min(now_us + context.common.limits.reroute_after_us);
     }

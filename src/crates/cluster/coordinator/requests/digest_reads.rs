@@ -110,7 +110,7 @@ impl DigestReads {
     /// its dot.
     pub(super) fn begin(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         let (key, node) = (&command.key, context.common.node);
-        let owners = context.preference_list(key.partition, command.quorum.n).owners;
+        let owners = context.replicas(key.partition, command.quorum.n);
         let state = context.routes.standing(key.partition);
         let is_complete = owners.iter().position(|owner| *owner == node).is_some_and(|at| state.whole >> at & 1 == 1);
         context.store.hinted_for(key, &mut self.targets);
@@ -132,7 +132,8 @@ impl DigestReads {
     #[inline]
     fn peer_among(&mut self, context: &EventContext<'_>, replicas: &[NodeId]) -> Option<NodeId> {
         let (chosen_among, peer) = &mut self.last_choice;
-        let is_same = chosen_among.len() == replicas.len() && replicas.iter().all(|node| chosen_among.contains(node));
+        let chosen: &[NodeId] = chosen_among;
+        let is_same = chosen.len() == replicas.len() && replicas.iter().all(|node| chosen.iter().any(|it| it == node));
         if self.open.is_empty() || !is_same {
             *chosen_among = SmallVec::from_slice(replicas);
             *peer = first_to_ask(context, replicas);
@@ -254,6 +255,7 @@ impl DigestReads {
 }
 
 /// Appends the key's local object, and returns its only dot; `None` if the key is unknown.
+#[inline(always)]
 fn read_own(
     context: &mut EventContext<'_>,
     command: &GetCommand<'_>,

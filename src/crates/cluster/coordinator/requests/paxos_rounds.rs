@@ -11,10 +11,10 @@ use crate::base::slab::{Handle, Kind};
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{Put, PutCommand};
 use crate::data_plane::effect::Failure;
+use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
 use crate::paxos::Contention;
-use crate::paxos::acceptor::Grant;
 use crate::paxos::conditional::{self, Base};
 use crate::paxos::drain::Drain;
 use crate::paxos::proposer::{Phase, Proposer, QueueHead};
@@ -92,7 +92,12 @@ impl Requests {
             self.after_round(context, round_id);
             return context.answer_failed(asker, Failure::Busy);
         };
-        self.start_accept(context, id, command, grant);
+        let put = self.puts.get(id).expect("just allocated");
+        put.begin(context, command);
+        context.common.request_bytes += put.bytes;
+        put.grant = Some(grant);
+        put.start(context, id, Some(&command.write));
+        assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
         self.after_round(context, round_id);
         self.after_put(context, id);
     }
@@ -108,26 +113,28 @@ impl Requests {
         if !self.has_room(context, command.write.bytes()) {
             return context.answer_failed(asker, Failure::Busy);
         }
-        let hash = command.write.key.hash;
+        let Key { partition, hash, .. } = command.write.key;
         let would_overtake = self.queue.is_taken(hash) || self.queue.is_taken(queue_of(hash));
-        let grant =
-            if would_overtake { None } else { conditional::propose(context, &command.write, base, command.quorum) };
-        let Some(grant) = grant else { return context.answer_failed(asker, Failure::NotCoordinating) };
+        let quorum = context.current_quorum(command.quorum);
+        let proposal = match context.healthy(partition) {
+            Some(healthy) if !would_overtake => {
+                conditional::propose(context, &command.write, base, healthy, quorum).zip(Some(healthy))
+            }
+            _ => None,
+        };
+        let Some((grant, healthy)) = proposal else { return context.answer_failed(asker, Failure::NotCoordinating) };
         self.digest_reads.send_before_write(context, hash);
         context.common.retry_budget.note_write(hash);
         context.common.counters.claims += 1;
         let id = self.puts.reserve().expect("there is room");
-        self.start_accept(context, id, command, grant);
-        self.after_put(context, id);
-    }
-
-    fn start_accept(&mut self, context: &mut EventContext<'_>, id: Handle, command: &PutCommand<'_>, grant: Grant) {
         let put = self.puts.get(id).expect("just allocated");
         put.begin(context, command);
         context.common.request_bytes += put.bytes;
         put.grant = Some(grant);
-        put.start(context, id, Some(&command.write));
-        assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
+        put.propose(context, id, &command.write, healthy, quorum);
+        if !put.is_on_fast_path() {
+            self.after_put(context, id);
+        }
     }
 
     /// Wakes the round that has waited for the hold of a conditional accept to end.

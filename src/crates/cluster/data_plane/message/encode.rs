@@ -309,8 +309,7 @@ fn number<T: PartialEq>(all: &[T], one: &T) -> u8 {
 
 pub(super) fn put_dot(dot: Option<Dot>, out: &mut Vec<u8>) {
     let (clock, actor) = dot.map_or((0, 0), |dot| (dot.clock.raw(), dot.actor.raw()));
-    out.extend_from_slice(&clock.to_le_bytes());
-    out.extend_from_slice(&actor.to_le_bytes());
+    out.extend_from_slice([clock, actor].map(u64::to_le_bytes).as_flattened());
 }
 
 fn put_quorum(quorum: Quorum, out: &mut Vec<u8>) {
