@@ -13,10 +13,15 @@ pub struct OwnedArgs {
 
 impl OwnedArgs {
     /// Copies the arguments.
+    #[inline(always)]
     pub fn of(args: Args<'_>) -> Self {
-        let mut packed = Self::default();
-        packed.extend(args);
-        packed
+        let mut bytes = Vec::with_capacity(args.iter().map(|argument| argument.len()).sum());
+        let mut ends = SmallVec::new();
+        for argument in args {
+            bytes.extend_from_slice(argument);
+            ends.push(bytes.len());
+        }
+        Self { bytes, ends }
     }
 
     /// Adds arguments at the end.

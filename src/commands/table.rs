@@ -411,6 +411,7 @@ impl Row {
 
     /// The index of the key in a single-key command, or in one part of a multi-key command. The options of XREAD and
     /// XREADGROUP move it.
+    #[inline(always)]
     pub fn key_argument(&self) -> Option<usize> {
         if self.route == Route::Script {
             return Some(super::scripts::KEY_ARGUMENT);

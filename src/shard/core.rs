@@ -126,6 +126,8 @@ pub struct Surroundings {
     pub(crate) reachable: usize,
     /// The default quorums at the view's replication factor, while all members are reachable.
     pub(crate) configured: QuorumConfig,
+    /// The quorum of a request without a keyspace or overrides.
+    default_quorum: Quorum,
 }
 
 impl Surroundings {
@@ -169,6 +171,7 @@ impl Surroundings {
             has_weaker_keyspace,
             reachable,
             configured,
+            default_quorum: Consistency::default().quorum(&quorums, view.copies),
             view,
         }
     }
@@ -305,8 +308,15 @@ impl Core {
     }
 
     /// The quorum sizes of a request now.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
+        if consistency == Consistency::default() && matches!(*policy, Policy::DEFAULT) {
+            return self.cluster.default_quorum;
+        }
+        self.special_quorum(consistency, policy)
+    }
+
+    fn special_quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
         let cluster = &self.cluster;
         if matches!(*policy, Policy::DEFAULT) {
             return consistency.quorum(&cluster.quorums, cluster.view.copies);

@@ -396,12 +396,12 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Whether the protocol accepts one more command, in addition to the rounds that are about to begin.
-    #[inline]
+    #[inline(always)]
     fn has_room(&self) -> bool {
         self.has_room_for(1 + self.tasks.due.len())
     }
 
-    #[inline]
+    #[inline(always)]
     fn has_room_for(&self, requests: usize) -> bool {
         self.operations.has_room_for(requests) && self.replication.has_room()
     }

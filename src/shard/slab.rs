@@ -15,6 +15,7 @@ impl<T> Default for Slab<T> {
 
 impl<T> Slab<T> {
     /// Adds a value; its number is below 2³⁰.
+    #[inline(always)]
     pub fn insert(&mut self, value: T) -> u32 {
         let number = self.0.insert(value);
         assert!(number < 1 << 30, "bounded by what may be in flight");
@@ -31,6 +32,7 @@ impl<T> Slab<T> {
     }
 
     /// Takes a value out.
+    #[inline(always)]
     pub fn remove(&mut self, number: u32) -> T {
         self.0.remove(number as usize)
     }

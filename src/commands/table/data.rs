@@ -58,14 +58,22 @@ pub(crate) struct DataCommand {
 
 impl Row {
     /// The access class of a data command with these arity-checked arguments; `None` for other commands.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn access_class(&self, args: Args<'_>) -> Option<Access> {
         let command = self.data.as_ref()?;
-        Some(match command.classify {
+        let has_no_option = command.options.is_empty() || args.len() <= usize::from(self.arity.unsigned_abs());
+        if command.classify.is_none() && has_no_option && !mutated(Mutation::StreamQuorumRead) {
+            return Some(command.access);
+        }
+        Some(self.access_by_arguments(command, args))
+    }
+
+    fn access_by_arguments(&self, command: &DataCommand, args: Args<'_>) -> Access {
+        match command.classify {
             _ if mutated(Mutation::StreamQuorumRead) && self.group == Group::Stream && !self.writes() => Access::Read,
             Some(classify) => classify(args),
             None => self.deciding_option(args).map_or(command.access, |(_, access)| access),
-        })
+        }
     }
 
     /// The option among the arguments that changes the command's access class, and that class.

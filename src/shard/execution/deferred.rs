@@ -49,6 +49,9 @@ impl Folded {
     /// `None` if the object has no deferred write.
     #[inline]
     pub(super) fn of(object: &ReadObject<'_>, now_ms: u64) -> Option<Self> {
+        if object.shows_only_sibling() {
+            return None;
+        }
         object.deferred().next().map(|first| Self::fold(object, first.dot, now_ms))
     }
 

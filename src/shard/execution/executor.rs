@@ -173,7 +173,7 @@ impl<D: Disk> Execution<D> {
         };
         let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
         let reads = mode != Mode::Round && access.map_or(!request.row.writes(), |access| access == Access::Read);
-        let record_bytes = if reads { self.record_bytes(core, request.the_key()) } else { 0 };
+        let record_bytes = if reads { self.engine().record_bytes(request.the_key()) } else { 0 };
         // Without a copy of the key, this node learns its size from the reply. A read that finds no room is then repeated.
         let is_remote = reads && record_bytes == 0 && !core.cluster.is_replica(request.partition);
         if !core.reservations.try_reserve(to, record_bytes, CommitMode::QuorumRead.record_copies()) {
@@ -201,6 +201,11 @@ impl<D: Disk> Execution<D> {
             Some(_) if combines() && mode == Mode::Round => self.propose(core, request, to, out),
             Some(Access::Read) if combines() && self.worker.is_long(request) => {
                 self.queue_task(core, request, to, true)
+            }
+            // Its key is its only argument, so a blind run would find no error.
+            Some(Access::Exact | Access::Delete) if request.args.len() == 2 => {
+                core.start_timing();
+                self.propose(core, request, to, out)
             }
             Some(access) => match self.try_blind(core, request, access, to, out) {
                 Some(reply) => reply,
@@ -253,9 +258,10 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         reply: &[u8],
     ) {
-        for to in self.queues.end(id).into_iter().chain([to]) {
-            answers.reply(core, to, reply);
+        for superseded in self.queues.end(id) {
+            answers.reply(core, superseded, reply);
         }
+        answers.reply(core, to, reply);
     }
 
     /// Ends a running command with an error. Commands that have waited behind it for two timeouts are refused: each

@@ -44,7 +44,12 @@ impl Folds {
     #[inline]
     pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
         let is_deferred = |sibling: SiblingRef<'_>| sibling.value.is_some_and(value::is_deferred);
-        if ObjectView::checked_before(object).siblings().any(is_deferred) && self.noted.len() < NOTED_MAX {
+        let object = ObjectView::checked_before(object);
+        let has_deferred = match object.only_sibling() {
+            Some(only) => is_deferred(only),
+            None => object.siblings().any(is_deferred),
+        };
+        if has_deferred && self.noted.len() < NOTED_MAX {
             self.noted.insert(key.hash, (key.partition, key.bytes.into()));
         }
     }

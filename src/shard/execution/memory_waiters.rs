@@ -139,7 +139,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Queues a client's task.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_command(&mut self, core: &mut Core, task: Task) {
         if !self.memory_waiters.is_empty()
             && let Some(BatchState::AwaitingMemory) = self.tasks.state(task.target().key.hash)

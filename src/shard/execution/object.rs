@@ -43,7 +43,7 @@ pub(super) struct ReadObject<'a> {
 }
 
 impl<'a> ReadObject<'a> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(bytes: &'a [u8], now_ms: u64) -> Self {
         let view = (!bytes.is_empty()).then(|| ObjectView::checked_before(bytes));
         Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms, folded: None }
@@ -159,6 +159,13 @@ impl<'a> ReadObject<'a> {
         self.view.into_iter().flat_map(ObjectView::siblings)
     }
 
+    /// Whether it has one version, which is the key's value.
+    #[inline]
+    pub(super) fn shows_only_sibling(&self) -> bool {
+        self.shown.is_some() && self.folded.is_none() && self.view.is_some_and(|view| view.siblings().len() == 1)
+    }
+
+    #[inline]
     pub(super) fn only_sibling(&self) -> Option<SiblingRef<'a>> {
         self.view?.only_sibling()
     }
@@ -169,15 +176,16 @@ impl<'a> ReadObject<'a> {
     }
 
     /// The context of a write that replaces the object.
+    #[inline(always)]
     pub(super) fn context(&self) -> Context {
         self.view.map(|view| view.context().to_context()).unwrap_or_default()
     }
 
     /// The same for a round's write. It records the SETs that a Paxos value hides, so that their second rounds repeat them (rule S25).
-    #[inline]
+    #[inline(always)]
     pub(super) fn context_to_replace(&self) -> Context {
         let mut context = self.context();
-        if self.view.is_some_and(|view| view.only_sibling().is_none())
+        if self.view.is_some_and(|view| view.siblings().len() != 1)
             && let Some(shown) = self.shown
             && shown.dot.actor == Actor::CLAIMS
         {
@@ -190,7 +198,7 @@ impl<'a> ReadObject<'a> {
 
     /// The same after a prepare in a cluster. It also records that a SET has taken effect, so that its second round does not
     /// repeat it. That holds even if this write ends in doubt: the prepare has put the SET on a majority.
-    #[inline]
+    #[inline(always)]
     pub(super) fn context_after_prepare(&self, core: &Core) -> Context {
         let mut context = self.context_to_replace();
         if let Some(set) = self.shown.filter(is_set)
@@ -225,7 +233,11 @@ impl<'a> ReadObject<'a> {
     }
 
     /// The dot of the latest sibling, tombstones included.
+    #[inline(always)]
     pub(super) fn latest(&self) -> Option<Dot> {
+        if self.shows_only_sibling() {
+            return self.shown.map(|only| only.dot);
+        }
         self.view?.latest().map(|latest| latest.dot)
     }
 
@@ -267,6 +279,7 @@ impl<'a> ReadObject<'a> {
 
     /// The write for a change of this object, if it needs one. A new value gets the given value dot, or else is born
     /// now.
+    #[inline(always)]
     pub(super) fn write_of(&self, change: &'a Change, value_dot: Option<Dot>) -> Option<Write<'a>> {
         match change {
             Change::None => None,
@@ -291,7 +304,7 @@ fn is_deferred(sibling: &SiblingRef<'_>) -> bool {
 }
 
 /// The sibling that holds a key's value. A rewrite of an older value does not take the place of a SET that has expired.
-#[inline]
+#[inline(always)]
 fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
     match view.only_sibling() {
         Some(only) => (!is_deferred(&only) && only.is_live(now_ms)).then_some(only),
@@ -354,11 +367,12 @@ pub(super) fn without_evicted(bytes: &[u8], horizon: Clock) -> Cow<'_, [u8]> {
 }
 
 /// The object with those values expired that were born at or below a clock. It keeps its context.
-#[inline]
+#[inline(always)]
 fn without_values_born_by(bytes: &[u8], clock: Clock, birth: fn(&SiblingRef<'_>) -> Clock) -> Cow<'_, [u8]> {
-    if clock == Clock::ZERO || bytes.is_empty() {
-        return Cow::Borrowed(bytes);
-    }
+    if clock == Clock::ZERO || bytes.is_empty() { Cow::Borrowed(bytes) } else { expire_born_by(bytes, clock, birth) }
+}
+
+fn expire_born_by(bytes: &[u8], clock: Clock, birth: fn(&SiblingRef<'_>) -> Clock) -> Cow<'_, [u8]> {
     let view = ObjectView::checked_before(bytes);
     let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && birth(sibling) <= clock;
     if !view.siblings().any(|sibling| is_dead(&sibling)) {

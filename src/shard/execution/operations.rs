@@ -2,14 +2,13 @@
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_cluster::data_plane::event::Quorum;
 use annulus_engine::Key;
 use annulus_net::resp::Protocol;
 use annulus_object::keyspace::Policy;
 use annulus_object::{KeyMap, Write};
 
 use super::own_writes::OwnWrite;
-use super::paxos::Round;
+use super::paxos::{LoneWrite, Round};
 use super::quorum::quorum;
 use super::read_your_writes::is_cart;
 use super::removals::RemovedKey;
@@ -59,6 +58,8 @@ pub(super) enum Purpose {
     VersionedWrite(Events),
     /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
     Round(Option<Box<Round>>),
+    /// The conditional accept of a command that needs no round.
+    LoneWrite(LoneWrite),
     /// A page or an anchor. It is filled in like a round.
     Record(Option<Box<RecordOperation>>),
     /// A read of a watched key that is absent.
@@ -149,7 +150,7 @@ impl Operations {
         used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(
         &mut self,
         core: &Core,
@@ -160,12 +161,15 @@ impl Operations {
     ) -> ClientToken {
         self.value_bytes += written.value_bytes;
         let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
-        let class = match (&purpose, quorum(core, target.asker, target.policy)) {
-            (Purpose::Read(..) | Purpose::CartRead(_), Quorum { r: 1, .. }) => RequestClass::ReadOne,
-            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_), _) => RequestClass::Read,
-            (Purpose::Write(_) | Purpose::VersionedWrite(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
-            (Purpose::Write(_) | Purpose::VersionedWrite(_), _) => RequestClass::Write,
-            (Purpose::Round(_) | Purpose::Record(_) | Purpose::Transaction(_), _) => RequestClass::Round,
+        let quorum = || quorum(core, target.asker, target.policy);
+        let class = match &purpose {
+            Purpose::Read(..) | Purpose::CartRead(_) if quorum().r == 1 => RequestClass::ReadOne,
+            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_) => RequestClass::Read,
+            Purpose::Write(_) | Purpose::VersionedWrite(_) if quorum().w == 1 => RequestClass::WriteOne,
+            Purpose::Write(_) | Purpose::VersionedWrite(_) => RequestClass::Write,
+            Purpose::Round(_) | Purpose::LoneWrite(_) | Purpose::Record(_) | Purpose::Transaction(_) => {
+                RequestClass::Round
+            }
         };
         let is_standalone_write =
             matches!(purpose, Purpose::Write(_) | Purpose::VersionedWrite(_)) && core.cluster.is_standalone();
@@ -196,6 +200,7 @@ impl Operations {
     }
 
     /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
+    #[inline(always)]
     pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
         self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
     }
@@ -244,7 +249,7 @@ impl Operations {
         self.all.get_mut(number_of(token))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, token: ClientToken) -> Operation {
         let operation = self.all.remove(number_of(token));
         self.reserved -= usize::from(operation.is_reserved);

@@ -6,7 +6,8 @@
 //!            ▲────────────── a higher ballot came first, and nothing was sent ──────────┘
 //! ```
 //!
-//! The first attempt of a batch usually skips the prepare phase: see `own_copy`.
+//! The first attempt of a batch usually skips the prepare phase: see `own_copy`. A command that has its key to
+//! itself then needs no round either: see `lone_write`.
 //!
 //! A core runs one round for a key at a time. The commands that wait when it begins share it, so a hot counter pays for
 //! one round per batch. A command that arrives later waits for the next round: the read of this one may miss a write
@@ -19,6 +20,7 @@
 
 mod accept;
 mod failures;
+mod lone_write;
 mod own_copy;
 mod preparation;
 
@@ -38,7 +40,8 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
 use annulus_object::{Context, Dot, Fullness, Write};
 
-use self::own_copy::OwnCopy;
+use self::lone_write::Attempt;
+pub(super) use self::lone_write::LoneWrite;
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
@@ -83,8 +86,8 @@ pub(super) struct Round {
     pub(super) mode: CommitMode,
     /// The request that has prepared its ballot, in the mode `Paxos`.
     pub(super) prepare: Option<ClientToken>,
-    /// What it has run on, if it has no prepare phase.
-    own_copy: Option<OwnCopy>,
+    /// It has no prepare phase: it has run on this node's own copy, and its write is a conditional accept.
+    is_conditional: bool,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
@@ -138,7 +141,7 @@ impl Round {
             tasks,
             mode,
             prepare: None,
-            own_copy: None,
+            is_conditional: false,
             has_applied: false,
             own: None,
             tells_old_version: false,
@@ -211,7 +214,7 @@ fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
 }
 
 /// The write that a change needs, if any.
-#[inline]
+#[inline(always)]
 pub(super) fn write_for<'a>(
     target: Target<'_>,
     object: &ReadObject<'a>,
@@ -250,7 +253,10 @@ impl<D: Disk> Execution<D> {
         }
         let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
         let is_long = self.worker.is_long(request);
-        self.push_command(core, Task { is_on_collection, is_long, ..Task::of(request, least_mode, to) });
+        let mut task = Task::of(request, least_mode, to);
+        task.is_on_collection = is_on_collection;
+        task.is_long = is_long;
+        self.push_command(core, task);
         Reply::Later
     }
 
@@ -272,8 +278,13 @@ impl<D: Disk> Execution<D> {
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
     pub(super) fn clean_after(&mut self, round: &mut Round) {
         round.fence = None;
+        self.purge_beside(round.target());
+    }
+
+    #[cold]
+    fn purge_beside(&mut self, target: Target<'_>) {
         if !mutated(Mutation::ReplacedValueStays) {
-            self.tasks.push(Task::internal(round.target(), Job::Purge));
+            self.tasks.push(Task::internal(target, Job::Purge));
         }
     }
 
@@ -305,7 +316,8 @@ impl<D: Disk> Execution<D> {
 
     /// Chooses the mode of a key's next batch, and loads the key.
     fn begin_batch(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
-        if !self.reserve_for_batch(core, hash) {
+        let attempt = self.try_alone(core, hash);
+        if attempt == Attempt::Sent || !self.reserve_for_batch(core, hash) {
             return;
         }
         let is_closed = self.tasks.is_closed && !core.cluster.is_standalone();
@@ -355,7 +367,7 @@ impl<D: Disk> Execution<D> {
             _ => core.now_us() + core.timeout_us(),
         };
         let mut tasks = take_batch(&mut queue.waiting, mode);
-        if mode == CommitMode::Paxos && has_majority && queue.tries == 1 {
+        if mode == CommitMode::Paxos && has_majority && queue.tries == 1 && attempt == Attempt::NotMade {
             let Err(unsent) = self.try_on_own_copy(core, answers, hash, tasks) else { return };
             tasks = unsent;
         }

@@ -297,6 +297,7 @@ impl<D: Disk> Execution<D> {
         let Operation { to, client, hash, purpose, .. } = operation;
         match purpose {
             Purpose::Round(round) => self.on_round_failed(core, answers, *round.expect("it was kept"), failure),
+            Purpose::LoneWrite(lone) => self.on_round_failed(core, answers, lone.into_round(hash), failure),
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
@@ -317,9 +318,12 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
     ) {
         let Operation { to, client, partition, hash, purpose, began_us, .. } = operation;
-        let (id, object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
+        let id = QueueId::new(client, hash);
+        let mut object = ReadObject::new(bytes, core.now.unix_ms);
         let folded = Folded::of(&object, core.now.unix_ms);
-        let object = object.with(folded.as_ref());
+        if folded.is_some() {
+            object = object.with(folded.as_ref());
+        }
         let reader = match purpose {
             Purpose::Read(_, Some(own))
                 if !self.is_evicted(partition, own) && misses_own_write(core, &object, reach, own) =>
@@ -360,7 +364,9 @@ impl<D: Disk> Execution<D> {
                 return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
             }
             Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Write(_) | Purpose::VersionedWrite(_) => unreachable!("a write is answered with its dot"),
+            Purpose::Write(_) | Purpose::VersionedWrite(_) | Purpose::LoneWrite(_) => {
+                unreachable!("a write is answered with its dot")
+            }
         };
         if !matches!(reader, Reader::Command(..)) {
             self.queues.end(id);
@@ -472,6 +478,7 @@ impl<D: Disk> Execution<D> {
                 }
                 return self.on_committed(core, answers, round, Some(written));
             }
+            Purpose::LoneWrite(lone) => return self.on_lone_written(core, answers, lone, written, beside.is_some()),
             Purpose::Record(record) => {
                 return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
             }
@@ -512,7 +519,7 @@ fn may_be_sloppy(reader: &Reader) -> bool {
 }
 
 /// A read of a command's key.
-#[inline]
+#[inline(always)]
 pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, own: Option<OwnWrite>) -> Get<'a> {
     // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
     let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
@@ -522,7 +529,7 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 
 /// The quorum of a read. A fallback without the key counts for R only in a sloppy read. So under `when-cut-off serve`, an R that the
 /// client has not set shrinks to the partition's reachable replicas.
-#[inline]
+#[inline(always)]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
     let (view, quorum) = (&core.cluster.view, quorum(core, target.asker, target.policy));
     if !core.serves_cut_off(target.policy) {
@@ -538,7 +545,7 @@ pub(super) fn reachable_replicas(core: &Core, partition: u16) -> impl Iterator<I
 }
 
 /// A write request with no causal context.
-#[inline]
+#[inline(always)]
 pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, write: Write<'a>) -> Put<'a> {
     Put {
         client: token,
@@ -553,7 +560,7 @@ pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn quorum(core: &Core, asker: ClientOptions, policy: &Policy) -> Quorum {
     let quorum = core.quorum(asker.consistency, policy);
     assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");

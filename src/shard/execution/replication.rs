@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_cluster::base::counters::Counters;
-use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session};
+use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session, StoreToken};
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
@@ -86,6 +86,8 @@ pub(super) struct Replication {
     loaded: LoadedBytes,
     /// The buffer of [`Execution::read_if_free`].
     own_copy: Vec<u8>,
+    /// Scratch.
+    stored: Vec<StoreToken>,
     last_tick_us: u64,
     suspects: SuspectReporter,
 }
@@ -100,6 +102,7 @@ impl Replication {
             spare: Effects::default(),
             loaded: LoadedBytes::default(),
             own_copy: Vec::new(),
+            stored: Vec::new(),
             last_tick_us: 0,
             suspects: SuspectReporter::default(),
         }
@@ -267,6 +270,12 @@ impl<D: Disk> Execution<D> {
         self.store.take_events(core.protocol_now());
         let mut bytes = std::mem::take(&mut self.replication.loaded);
         while let Some(ended) = self.store.next_ended(&mut bytes) {
+            if let Ended::Stored { token, result: Ok(()) } = ended
+                && !core.tracer.is_recording()
+            {
+                self.tell_stored(core, token);
+                continue;
+            }
             if let Ended::Taken { token, .. } = ended {
                 self.observers.tracking.reporter.on_ingested(token);
             }
@@ -291,6 +300,17 @@ impl<D: Disk> Execution<D> {
         if bytes.object.capacity() <= KEPT_BYTES_MAX {
             self.replication.loaded = bytes;
         }
+    }
+
+    /// Passes a successful store to the protocol, together with those that directly follow it.
+    fn tell_stored(&mut self, core: &Core, first: StoreToken) {
+        let now = core.protocol_now();
+        let Replication { shard, effects, stored, .. } = &mut self.replication;
+        stored.clear();
+        stored.push(first);
+        self.store.take_stored(stored);
+        shard.handle_stored(now, stored, &mut self.store, &*core.cluster.view.routes, effects);
+        self.carry_out_stores(now);
     }
 
     /// Leaves standalone mode. Other nodes may now hold data of these partitions, so the engine no longer sets its own

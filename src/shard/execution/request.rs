@@ -279,6 +279,7 @@ pub struct Parked {
 
 impl Parked {
     /// Copies a command.
+    #[inline(always)]
     pub fn new(request: &Request<'_>, to: ReplyTo) -> Self {
         let Request { row, protocol, asker, partition, database, key, policy, args } = *request;
         assert!(!args.is_empty(), "a command has a name");

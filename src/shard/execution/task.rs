@@ -104,7 +104,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(origin: Origin, job: Job) -> Self {
         let needs_own_round = matches!(
             job,
@@ -134,11 +134,14 @@ impl Task {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(request: &Request<'_>, least_mode: CommitMode, to: ReplyTo) -> Self {
         let is_local = !request.carries_context();
-        let task = Self::new(Origin::Client(request.park(to)), Job::Run(request.access()));
-        Self { least_mode, is_local, is_solo: !is_local || request.needs_version(), ..task }
+        let mut task = Self::new(Origin::Client(Parked::new(request, to)), Job::Run(request.access()));
+        task.least_mode = least_mode;
+        task.is_local = is_local;
+        task.is_solo = !is_local || request.needs_version();
+        task
     }
 
     /// A task without a client.
@@ -156,6 +159,14 @@ impl Task {
         match &self.origin {
             Origin::Client(command) => command.target(),
             Origin::Node(key, asker, policy) => Target { key: key.borrow(), asker: *asker, policy },
+        }
+    }
+
+    #[inline]
+    pub(super) fn key_hash(&self) -> u128 {
+        match &self.origin {
+            Origin::Client(command) => command.key_hash().expect("the command has a key"),
+            Origin::Node(key, ..) => key.borrow().hash,
         }
     }
 

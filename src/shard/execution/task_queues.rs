@@ -10,6 +10,7 @@
 //!
 //! Invariant: a key has one batch at a time.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, VecDeque};
 
 use annulus_cluster::paxos::Contention;
@@ -53,6 +54,8 @@ pub(super) enum BatchState {
 pub(super) struct TaskQueue {
     pub(super) state: BatchState,
     pub(super) waiting: VecDeque<Task>,
+    /// Its first batch has begun. Until then no task has run, or has waited for anything.
+    pub(super) has_begun: bool,
     /// The number of rounds that the first task has attempted. It retries until `deadline_us`.
     pub(super) tries: u8,
     pub(super) deadline_us: u64,
@@ -143,6 +146,7 @@ impl TaskQueues {
         &self.keys[&hash]
     }
 
+    #[inline(always)]
     pub(super) fn of(&mut self, hash: u128) -> &mut TaskQueue {
         self.keys.get_mut(&hash).expect("a key has its queue until its last batch has ended")
     }
@@ -153,17 +157,21 @@ impl TaskQueues {
         assert!(self.keys.insert(hash, queue).is_none(), "a key has one batch at a time");
     }
 
+    #[inline(always)]
     pub(super) fn push(&mut self, task: Task) {
-        let hash = task.target().key.hash;
+        let hash = task.key_hash();
         self.bytes += task.command().map_or(0, Parked::bytes);
         self.purges += usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
         if let Job::ExpireFields = task.job {
             self.expiring.insert(hash);
         }
-        let queue = self.keys.entry(hash).or_insert_with(|| {
-            self.due.push_back(hash);
-            TaskQueue { waiting: VecDeque::with_capacity(1), ..TaskQueue::default() }
-        });
+        let queue = match self.keys.entry(hash) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(TaskQueue { waiting: vec![task].into(), ..TaskQueue::default() });
+                return self.due.push_back(hash);
+            }
+        };
         if matches!(queue.state, BatchState::AwaitingMemory) && task.overtakes_memory_waiters() {
             queue.enter(BatchState::Due);
             self.due.push_back(hash);
@@ -205,14 +213,16 @@ impl TaskQueues {
 
     /// Ends a batch whose tasks were answered, and schedules the next one if a task waits.
     pub(super) fn end_batch(&mut self, hash: u128) {
-        let queue = self.of(hash);
+        let Entry::Occupied(mut entry) = self.keys.entry(hash) else { unreachable!("a batch has a queue") };
+        let queue = entry.get_mut();
         assert!(queue.in_doubt.is_none(), "tasks in doubt are answered or retried");
         queue.enter(BatchState::Due);
+        if queue.waiting.is_empty() {
+            entry.remove();
+            return;
+        }
         queue.tries = 0;
         queue.majority = Majority::ByView;
-        match queue.waiting.is_empty() {
-            true => drop(self.keys.remove(&hash)),
-            false => self.due.push_back(hash),
-        }
+        self.due.push_back(hash);
     }
 }

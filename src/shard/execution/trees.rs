@@ -90,7 +90,7 @@ pub(super) struct OwnedKey {
 
 impl OwnedKey {
     pub(super) fn of(key: &Key<'_>) -> Self {
-        Self { name: key.bytes.into(), partition: key.partition, hash: key.hash }
+        Self { name: smallvec::SmallVec::from_slice(key.bytes), partition: key.partition, hash: key.hash }
     }
 
     pub(super) fn borrow(&self) -> Key<'_> {

@@ -54,6 +54,7 @@ struct Needs {
 }
 
 impl Needs {
+    #[inline(always)]
     fn of(row: &Row, args: Args<'_>, client: &ClientState) -> Self {
         if row.command() != Some(Command::Exec) {
             let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
@@ -176,7 +177,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if may_wait && !is_only_queued(row, client) {
             let needs = Needs::of(row, args, client);
             let path = if is_plain { Path::Routed } else { self.path_of(row, args) };
-            let blocked = self.why_waiting(needs, path, only_key(row, args));
+            let key = if needs.exact { only_key(row, args) } else { None };
+            let blocked = self.why_waiting(needs, path, key);
             match path {
                 _ if blocked != Blocked::No => return blocked,
                 Path::Atomic(options) => return self.run_transaction(row, args, options),

@@ -10,7 +10,7 @@ use annulus_engine::Disk;
 use annulus_object::value::{self, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
-use super::{OwnCopy, Round, Sent, WriteSet, write_for};
+use super::{Round, Sent, WriteSet, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
@@ -93,7 +93,7 @@ fn only_sets_key_expiry(change: &Change, object: &ReadObject<'_>) -> bool {
 
 /// Turns a new expiry of a packed collection into a copy of it (rule S17), which can take a receipt.
 #[inline]
-fn copy_for_receipt(write_set: &mut WriteSet, object: &ReadObject<'_>) {
+pub(super) fn copy_for_receipt(write_set: &mut WriteSet, object: &ReadObject<'_>) {
     let Change::Expiry(expires_at_ms) = write_set.change else { return };
     let Some((shown, collection)) = object.visible().zip(object.collection()) else { return };
     if object.is_folded() || has_versions(object) {
@@ -103,6 +103,17 @@ fn copy_for_receipt(write_set: &mut WriteSet, object: &ReadObject<'_>) {
     value::set_only_removes(&mut packed, true);
     write_set.change = Change::Set { value: NewValue::Collection(packed), expires_at_ms };
     write_set.value_dot = Some(shown.value_dot_of_copy());
+}
+
+/// The value dot of a write that changes a value with this birth. With `is_copy`, no client has changed it.
+#[inline(always)]
+pub(super) fn value_dot_of(core: &Core, object: &ReadObject<'_>, change: &Change, birth: Dot, is_copy: bool) -> Dot {
+    match object.shown() {
+        Some(shown) if is_copy || only_sets_key_expiry(change, object) => shown.value_dot_of_copy(),
+        // An older build would sort the value dot of a change below that of a copy.
+        _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
+        _ => Dot::of_change(birth.clock, core.now.unix_ms),
+    }
 }
 
 impl<D: Disk> Batch<'_, D> {
@@ -117,14 +128,10 @@ impl<D: Disk> Batch<'_, D> {
         // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
         let keeps_birth =
             round.mode == CommitMode::Paxos || matches!(self.change, Change::Set { value: NewValue::Derived(_), .. });
-        let value_dot = self.birth.filter(|_| keeps_birth).map(|birth| match object.shown() {
-            Some(shown) if self.source.is_copy || only_sets_key_expiry(&self.change, object) => {
-                shown.value_dot_of_copy()
-            }
-            // An older build would sort the value dot of a change below that of a copy.
-            _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
-            _ => Dot::of_change(birth.clock, core.now.unix_ms),
-        });
+        let value_dot = match self.birth {
+            Some(birth) if keeps_birth => Some(value_dot_of(core, object, &self.change, birth, self.source.is_copy)),
+            _ => None,
+        };
         if let Some(mut root) = self.source.encode_root(core, &self.change, value_dot)
             && let Change::Set { value: new, .. } = &mut self.change
         {
@@ -248,10 +255,10 @@ impl<D: Disk> Execution<D> {
         let is_exact = round.tasks.iter().all(|task| task.needs_majority() && task.command().is_some());
         let options = if is_exact { request_options(core, target) } else { round_options(core, target) };
         let options = options.with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
-        match (round.own_copy, round.prepare) {
-            (Some(OwnCopy(base)), _) => self.accept_if_unchanged(core, &put, base, options),
-            (None, Some(claim)) => self.tell_with(core, Event::ClaimedPut { claim, put }, options),
-            (None, None) => self.tell_with(core, Event::Put(put), options),
+        match round.prepare {
+            Some(claim) => self.tell_with(core, Event::ClaimedPut { claim, put }, options),
+            None if round.is_conditional => self.accept_if_unchanged(core, &put, object.latest(), options),
+            None => self.tell_with(core, Event::Put(put), options),
         }
         if mutated(Mutation::CheckpointBeforeCommit) {
             self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));

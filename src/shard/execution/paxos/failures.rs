@@ -59,7 +59,7 @@ impl<D: Disk> Execution<D> {
         if round.doubt.is_some() || failure == Failure::InDoubt && round.can_settle() {
             return self.settle_later(core, answers, round, failure);
         }
-        if round.own_copy.is_some() && failure != Failure::InDoubt {
+        if round.is_conditional && failure != Failure::InDoubt {
             // The copy may be stale, so only a round with a prepare phase may refuse its commands.
             return self.tasks.retry(round.hash, round.tasks);
         }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_engine::Disk;
-use annulus_object::{Dot, value};
+use annulus_object::value;
 
 use super::preparation::needs_preparation;
 use super::{Round, WriteSet};
@@ -28,12 +28,9 @@ use crate::shard::execution::{Answers, Execution};
 /// The write of a larger command would not fit a conditional accept, so the command would run twice.
 const COMMAND_BYTES_MAX: usize = 15 << 10;
 
-/// The version of this node's copy on which a round has run; `None` if the key is unknown.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct OwnCopy(pub(super) Option<Dot>);
-
 /// Whether a batch has only ordinary commands. A key that is served when cut off has to learn of that before it is written.
-fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
+#[inline]
+pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
     let is_plain = |task: &Task| {
         let is_short = task.command().is_some_and(|command| command.bytes() < COMMAND_BYTES_MAX);
         matches!(task.job, Job::Run(_)) && is_short && !task.is_solo && !task.is_long
@@ -43,13 +40,34 @@ fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
 }
 
 /// Whether an object is empty, or has one version that needs no other key and no other round.
+#[inline]
 fn is_self_contained(object: &ReadObject<'_>) -> bool {
-    let needs_more = |stored| value::is_intent(stored) || value::is_paged(stored) || value::is_deferred(stored);
-    object.encoded().is_empty()
-        || object.only_sibling().is_some_and(|only| !only.value.is_some_and(needs_more)) && !has_versions(object)
+    if object.encoded().is_empty() {
+        return true;
+    }
+    let only = if object.shows_only_sibling() { object.shown() } else { object.only_sibling() };
+    let Some(only) = only else { return false };
+    let Some(typed) = only.value.filter(|stored| value::is_typed(stored)) else { return true };
+    !value::is_intent(typed) && !value::is_paged(typed) && !value::is_deferred(typed) && !has_versions(object)
+}
+
+/// Whether a change of such an object needs a write.
+#[inline]
+pub(super) fn writes(object: &ReadObject<'_>, change: &Change) -> bool {
+    match change {
+        Change::None => false,
+        Change::Delete => object.has_value_to_delete(),
+        Change::Set { .. } | Change::Expiry(_) | Change::SetAndDelete => true,
+    }
 }
 
 impl<D: Disk> Execution<D> {
+    /// Whether a client's commands may run on this object from the own copy.
+    #[inline]
+    pub(super) fn may_run_on(&self, core: &Core, client: u64, hash: u128, object: &ReadObject<'_>) -> bool {
+        self.own_write(core, client, hash).is_none_or(|own| object.covers(own.dot)) && is_self_contained(object)
+    }
+
     /// Runs a batch on this node's copy, and sends its write. Returns the batch if it needs a prepare phase.
     pub(super) fn try_on_own_copy(
         &mut self,
@@ -65,11 +83,9 @@ impl<D: Disk> Execution<D> {
         let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.asker, target.policy)) else {
             return Err(tasks);
         };
-        let own = self.own_write(core, target.asker.client, hash);
         let unflushed = without_flushed(&bytes, core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
-        let has_own_write = own.is_none_or(|own| object.covers(own.dot));
-        let result = if has_own_write && is_self_contained(&object) {
+        let result = if self.may_run_on(core, target.asker.client, hash, &object) {
             self.run_on_own_copy(core, answers, Round::new(hash, tasks, CommitMode::Paxos), object)
         } else {
             Err(tasks)
@@ -87,7 +103,7 @@ impl<D: Disk> Execution<D> {
     ) -> Result<(), VecDeque<Task>> {
         let lookups = (core.hits, core.misses);
         core.start_timing();
-        round.own_copy = Some(OwnCopy(object.latest()));
+        round.is_conditional = true;
         match self.run_batch(core, &mut round, object) {
             Ok(mut write_set) if is_one_write(core, &round, &object, &write_set) => {
                 self.encode(core, &mut round, &object, &mut write_set, None);
@@ -108,12 +124,7 @@ impl<D: Disk> Execution<D> {
 
 /// Whether a batch's result is a change that one write commits.
 fn is_one_write(core: &Core, round: &Round, object: &ReadObject<'_>, write_set: &WriteSet) -> bool {
-    let writes = match write_set.change {
-        Change::None => false,
-        Change::Delete => object.has_value_to_delete(),
-        Change::Set { .. } | Change::Expiry(_) | Change::SetAndDelete => true,
-    };
-    writes
+    writes(object, &write_set.change)
         && round.checkpoint.is_none()
         && round.long_reply.is_none()
         && !needs_preparation(core, round, object, &write_set.change)

@@ -81,24 +81,25 @@ pub(super) fn needs_preparation(core: &Core, round: &Round, object: &ReadObject<
     if *change == Change::None || round.mode != CommitMode::Paxos || round.doubt.is_some() || object.is_folded() {
         return false;
     }
-    extends_purgeable_value(core, round, object, change)
+    extends_purgeable_value(core, &round.tasks[0], object, change)
         || round.intent.is_some() && object.has_plain_versioned_value() && !bugs::CLEANUP_SUPERSEDES_MERGE.is_on()
 }
 
-#[inline]
-fn extends_purgeable_value(core: &Core, round: &Round, object: &ReadObject<'_>, change: &Change) -> bool {
+/// Whether the change of a batch with this first task extends the expiry of a value that is not retained.
+#[inline(always)]
+pub(super) fn extends_purgeable_value(core: &Core, first: &Task, object: &ReadObject<'_>, change: &Change) -> bool {
     let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return false };
     let Some(old) = object.visible() else { return false };
     if old.expires_at_ms == 0 || (1..=old.expires_at_ms).contains(&new_ms) {
         return false;
     }
     let stays = retention::outlives_expiry(old.ends_at_ms)
-        || round.tasks[0].preparation.as_ref().is_some_and(|preparation| preparation.is_followed_by(&old));
+        || first.preparation.as_ref().is_some_and(|preparation| preparation.is_followed_by(&old));
     // Under last-writer-wins every write stays until tombstone GC, and every delete writes a tombstone. Beside unmerged
     // values of DYN.PUT no expiry is extended, and a copy could drop one.
     !stays
         && !object.awaits_merge()
-        && !round.target().policy.is_lww()
+        && !first.target().policy.is_lww()
         && !core.cluster.is_standalone()
         && core.cluster.view.routes.supports(Feature::RetainedValues)
         && !bugs::EXTENDED_VALUE_PURGED.is_on()

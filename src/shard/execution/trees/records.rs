@@ -290,8 +290,14 @@ fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
 
 impl<D: Disk> Execution<D> {
     /// Begins the queued operations, and reports those that have ended.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard::execution) fn run_records(&mut self, core: &mut Core) {
+        if self.trees.records.has_due() {
+            self.run_due_records(core);
+        }
+    }
+
+    fn run_due_records(&mut self, core: &mut Core) {
         while self.trees.records.has_due() {
             let records = &mut self.trees.records;
             if let Some((requester, clock)) = records.ended.pop_front() {

@@ -128,7 +128,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     }
     for group in &GROUPS {
         let named = group.cases.iter().map(|(name, command)| (format!("{}{name}", group.prefix), *command));
-        let cases: Vec<_> = named.filter(|(name, _)| arguments.only.is_empty() || arguments.only.contains(name)).collect();
+        let cases: Vec<_> =
+            named.filter(|(name, _)| arguments.only.is_empty() || arguments.only.contains(name)).collect();
         if cases.is_empty() {
             continue;
         }

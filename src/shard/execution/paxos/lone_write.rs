@@ -1,0 +1,233 @@
+//! The usual exact command: it has its key to itself, runs on this node's own copy, and makes one write. It needs no batch
+//! and no round, only its conditional accept.
+//!
+//! ```text
+//! read the own copy ─▶ run the handler ─▶ conditional accept ─┬─▶ committed: reply
+//!         └───────────────────┴─▶ an ordinary batch ◀─────────┴── refused, or in doubt
+//! ```
+//!
+//! The command still waits as a task for the end of the event-loop iteration. So an INCR and the EXPIRE behind it share one
+//! write, in an ordinary batch.
+//!
+//! Invariant: the command makes the write that `own_copy` would make of it, and a failed one continues as that round would.
+
+use std::collections::VecDeque;
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
+use annulus_cluster::data_plane::event::Put;
+use annulus_engine::Disk;
+
+use super::accept::{copy_for_receipt, value_dot_of};
+use super::own_copy::{is_ordinary, writes};
+use super::preparation::extends_purgeable_value;
+use super::{Round, Sent, WriteSet, write_for};
+use crate::bugs;
+use crate::commands::draft::{Change, Computed, NewValue};
+use crate::commands::table::{Command, Route};
+use crate::shard::core::Core;
+use crate::shard::execution::batch::{CommitMode, run_handler};
+use crate::shard::execution::object::{ReadObject, without_flushed};
+use crate::shard::execution::operations::{Purpose, WriteFacts};
+use crate::shard::execution::quorum::{Written, put_request, quorum};
+use crate::shard::execution::request::{ReplyBytes, Request};
+use crate::shard::execution::task::Task;
+use crate::shard::execution::task_queues::{BatchState, TaskQueue};
+use crate::shard::execution::trees::paging;
+use crate::shard::execution::{Answers, Execution};
+use crate::shard::reservations::REPLY_COPIES;
+
+/// A longer reply buffer is not kept for the next command.
+const KEPT_REPLY_BYTES_MAX: usize = 4096;
+
+/// What has become of a key's attempt to do without a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// Its tasks do not qualify.
+    NotMade,
+    /// The own copy does not serve the command, which has had no effect.
+    Failed,
+    Sent,
+}
+
+/// A command whose write is in flight.
+pub(in crate::shard::execution) struct LoneWrite {
+    /// Its only task, with the reply.
+    tasks: VecDeque<Task>,
+    sent: Sent,
+}
+
+impl LoneWrite {
+    /// The round that would have sent the same write.
+    #[cold]
+    pub(in crate::shard::execution) fn into_round(self, hash: u128) -> Round {
+        Round { is_conditional: true, sent: self.sent, ..Round::new(hash, self.tasks, CommitMode::Paxos) }
+    }
+}
+
+/// Whether a key's only task is one command that may write. Scripts and units have limits that only a batch enforces.
+#[inline]
+fn is_lone(core: &Core, queue: &TaskQueue) -> bool {
+    if queue.waiting.len() != 1 || !is_ordinary(core, &queue.waiting) {
+        return false;
+    }
+    let task = &queue.waiting[0];
+    let Some(command) = task.command() else { return false };
+    task.least_mode >= CommitMode::Quorum
+        && command.row.route != Route::Script
+        && command.row.command() != Some(Command::Exec)
+        && !command.asker.tracking.is_set()
+}
+
+/// Whether a change fits one record, and needs no write before it.
+#[inline]
+fn is_one_write(core: &Core, task: &Task, object: &ReadObject<'_>, change: &Change) -> bool {
+    let fits = match change {
+        Change::Set { value: NewValue::Collection(packed), .. } => packed.len() <= paging(core).packed_bytes_max(),
+        Change::Set { value: NewValue::Tree(_) | NewValue::DraftTree(_), .. } => false,
+        _ => true,
+    };
+    fits && writes(object, change) && !extends_purgeable_value(core, task, object, change)
+}
+
+impl<D: Disk> Execution<D> {
+    /// Sends the write of a due key's first command, if that needs no batch.
+    #[inline]
+    pub(super) fn try_alone(&mut self, core: &mut Core, hash: u128) -> Attempt {
+        // Blocked, watching and tracking clients see a command through its batch.
+        let is_possible = !core.cluster.is_standalone()
+            && !self.tasks.is_closed
+            && !self.observers.has_interest
+            && !mutated(Mutation::DeleteWithoutPaxos)
+            && !bugs::STALE_COPY_ANSWERS.is_on();
+        let queue = self.tasks.of(hash);
+        let has_begun = std::mem::replace(&mut queue.has_begun, true);
+        if !is_possible || has_begun || !is_lone(core, queue) {
+            return Attempt::NotMade;
+        }
+        let mut tasks = std::mem::take(&mut queue.waiting);
+        let sent = self.send_alone(core, &mut tasks[0]);
+        let queue = self.tasks.of(hash);
+        let Some((token, sent)) = sent else {
+            queue.waiting = tasks;
+            return Attempt::Failed;
+        };
+        queue.enter(BatchState::Loading);
+        queue.reset_deadline(core);
+        queue.tries = 1;
+        queue.enter(BatchState::Committing);
+        self.operations.get_mut(token).purpose = Purpose::LoneWrite(LoneWrite { tasks, sent });
+        Attempt::Sent
+    }
+
+    /// Runs a task on the own copy, keeps its reply, and sends its write.
+    #[inline]
+    fn send_alone(&mut self, core: &mut Core, task: &mut Task) -> Option<(ClientToken, Sent)> {
+        let command = task.command().expect("the task has a client");
+        let args = command.arguments();
+        let request = &Request::of(command, &args);
+        let bytes = self.read_if_free(core, request.the_key(), quorum(core, request.asker, &request.policy))?;
+        let unflushed = without_flushed(&bytes, core.cluster.view.dead);
+        let object = ReadObject::new(&unflushed, core.now.unix_ms);
+        let mut reply = std::mem::take(&mut core.collections.reply);
+        reply.clear();
+        let change = self.run_alone(core, task, request, object, &mut reply);
+        let sent = change.map(|change| self.write_alone(core, request, &object, change));
+        drop(args);
+        if sent.is_some() {
+            task.reply = ReplyBytes::from_slice(&reply);
+            task.events = core.collections.events.take();
+        }
+        if reply.capacity() <= KEPT_REPLY_BYTES_MAX {
+            core.collections.reply = reply;
+        }
+        self.replication.reuse_buffer(bytes);
+        sent
+    }
+
+    /// Runs a task's command, and returns its change. With `None` the run has left no trace.
+    #[inline]
+    fn run_alone(
+        &mut self,
+        core: &mut Core,
+        task: &Task,
+        request: &Request<'_>,
+        mut object: ReadObject<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Option<Change> {
+        let to = task.command().expect("the task has a client").to;
+        if !self.may_run_on(core, request.asker.client, request.the_key().hash, &object)
+            || !core.reservations.try_reserve(to, object.encoded().len(), task.least_mode.record_copies())
+        {
+            return None;
+        }
+        let (hits, misses) = (core.hits, core.misses);
+        core.start_timing();
+        let ran = run_handler(core, request, &mut object, 0, reply);
+        let Some(change) = ran.ok().filter(|change| is_one_write(core, task, &object, change)) else {
+            core.hits = hits;
+            core.misses = misses;
+            core.collections.events.clear();
+            return None;
+        };
+        core.count_call(request.row, request.args, reply);
+        if !core.reservations.try_reserve(to, reply.len(), REPLY_COPIES) {
+            core.reservations.overdraw(to);
+        }
+        Some(change)
+    }
+
+    /// Sends a command's change as a conditional accept.
+    #[inline]
+    fn write_alone(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        object: &ReadObject<'_>,
+        mut change: Change,
+    ) -> (ClientToken, Sent) {
+        if let Change::Set { value, .. } = &mut change
+            && let NewValue::Argument(index) = *value
+        {
+            *value = NewValue::Copied(Computed::from_slice(request.args[index]));
+        }
+        let value_dot = object.visible().map(|shown| value_dot_of(core, object, &change, shown.made_by(), false));
+        let mut write_set = WriteSet { change, value_dot, tree_map: None };
+        copy_for_receipt(&mut write_set, object);
+        let receipt = self.seal(core, request.partition, object, &mut write_set.change);
+        let sent = receipt.map_or(Sent::Other, |receipt| Sent::Collection(receipt, core.now_us()));
+        let target = request.target();
+        let write =
+            write_for(target, object, &write_set.change, write_set.value_dot).expect("the change needs a write");
+        let context = object.context_after_prepare(core);
+        let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
+        let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
+        let options = RequestOptions::default().with_if(RequestOptions::HAS_RECEIPT, receipt.is_some());
+        self.accept_if_unchanged(core, &put, object.latest(), options);
+        (token, sent)
+    }
+
+    /// Replies to a command whose write is committed. `has_conflict`: a replica has stored it beside a SET.
+    #[inline]
+    pub(in crate::shard::execution) fn on_lone_written(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut lone: LoneWrite,
+        written: Written<'_>,
+        has_conflict: bool,
+    ) {
+        let task = &mut lone.tasks[0];
+        let hash = task.key_hash();
+        if has_conflict {
+            self.purge_beside(task.target());
+        }
+        self.on_key_rewritten(core, hash);
+        core.notifier.commit(None, std::mem::take(&mut task.events));
+        let command = self.tasks.end_task(task).expect("the task has a client");
+        self.own_writes.note(command.asker.client, hash, written.own);
+        self.finish(core, answers, command.queue(), command.to, &task.reply);
+        self.tasks.end_batch(hash);
+    }
+}
