@@ -546,7 +546,7 @@ impl<D: Disk> Engine<D> {
 }
 
 /// The smallest clock of a version in a record. A flush marker is not a version of any key.
-#[inline]
+#[inline(always)]
 pub(crate) fn oldest_clock(fields: &RecordFields<'_>) -> Clock {
     if fields.kind == Kind::Mark {
         return Clock::MAX;

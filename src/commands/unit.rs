@@ -143,6 +143,7 @@ pub(crate) fn only_reads_stream(row: &Row, args: Args<'_>) -> bool {
 }
 
 /// Whether a command, or one in a unit, works on the elements of a collection.
+#[inline(always)]
 pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
     row.is_on_collection()
         || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())

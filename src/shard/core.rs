@@ -518,11 +518,17 @@ impl Core {
         self.now.steady_ns + self.stopwatch_ns().saturating_sub(self.iteration_began_ns)
     }
 
+    /// The steady clock when the timing of a command last began or ended.
+    #[inline]
+    pub(super) fn timed_ns(&self) -> u64 {
+        self.now.steady_ns + self.command_started_ns.saturating_sub(self.iteration_began_ns)
+    }
+
     /// The duration of a request that ends now, if it is among this minute's slowest. No clock is read for it.
     #[inline]
     pub(super) fn slow_duration_ns(&self, arrived_ns: u64) -> Option<u64> {
-        let ended_ns = self.now.steady_ns + self.command_started_ns.saturating_sub(self.iteration_began_ns);
-        Some(ended_ns.saturating_sub(arrived_ns)).filter(|ns| self.slow_threshold.is_exceeded(*ns, self.now.steady_ns))
+        Some(self.timed_ns().saturating_sub(arrived_ns))
+            .filter(|ns| self.slow_threshold.is_exceeded(*ns, self.now.steady_ns))
     }
 
     #[cold]

@@ -27,7 +27,13 @@ pub(crate) fn prefetch_bytes<const BYTES: usize>(memory: &[u8]) {
 
 #[inline(always)]
 fn prefetch_lines(memory: &[u8]) {
-    memory.chunks(64).for_each(|line| prefetch(&line[0]));
+    let mut at = 0;
+    while let Some(byte) = memory.get(at) {
+        prefetch(byte);
+        at += 64;
+    }
     // An unaligned range touches one more cache line.
-    memory.last().into_iter().for_each(prefetch);
+    if let Some(last) = memory.last() {
+        prefetch(last);
+    }
 }

@@ -51,6 +51,7 @@ impl AlignedBuffer {
 
     /// Makes it `len` bytes long. Bytes that were never in use are zero; bytes of an earlier, longer use are as they
     /// were.
+    #[inline(always)]
     pub fn resize(&mut self, len: usize) {
         let blocks = len.div_ceil(ALIGNMENT);
         if blocks > self.blocks.len() {

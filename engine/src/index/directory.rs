@@ -103,7 +103,7 @@ impl KeyDirectory {
     }
 
     /// The versions of an entry. For a purged key, only the context that it hides.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
         let extra = self.extra_of(partition, entry).unwrap_or_default();
         let (actor, floor) = self.version_of(partition, entry);

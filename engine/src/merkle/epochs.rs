@@ -68,7 +68,7 @@ pub(crate) struct Deltas {
 
 impl Deltas {
     /// Changes an epoch's delta, which is created with `leaf_count` leaves if it is missing. Returns the bytes allocated.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn change(&mut self, epoch: u64, leaf_count: usize, change: impl Fn(&mut MerkleTree)) -> usize {
         if let Some((_, delta)) = self.open.iter_mut().rfind(|(open, _)| *open == epoch) {
             let before = delta.bytes();

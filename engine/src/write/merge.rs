@@ -77,7 +77,7 @@ impl<D: Disk> Engine<D> {
 
     /// The versions of a key, from memory: its siblings' dots and its context. Includes writes in flight and waiting
     /// merges (rule S2). Keys with the same 72 bits of hash are not distinguished.
-    #[inline]
+    #[inline(always)]
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
         let marker = self.flush_all.newest();
@@ -339,16 +339,39 @@ impl<D: Disk> Engine<D> {
         self.check_merge(key, only.value.unwrap_or_default(), only.value.is_none(), counted, check)?;
         let seen = object.context();
         let is_implied = |(actor, clock)| Dot::new(clock, actor) == only.dot;
-        // Without its implied entry, the record of a lasting value can take the place of the one before it.
-        let is_bare = only.expires_at_ms == 0 && only.ends_at_ms == 0 && seen.entries().all(is_implied);
-        let context = if is_bare { Context::with_floor(seen.floor()) } else { seen.to_context() };
-        let fields = fields_of_only(key, without_idle_expiry(only), &context);
-        let bytes = self.check_length(&fields)?;
-        let destination = self.destination_for(bytes, only.value, check)?;
-        let after = self.store_record(key, &fields, bytes, destination, counted);
+        let after = match only {
+            // Without its implied entry, the record of a lasting value can take the place of the one before it.
+            SiblingRef { dot, value: Some(value), value_dot, expires_at_ms: 0, ends_at_ms: 0 }
+                if seen.entries().all(is_implied) =>
+            {
+                let fields =
+                    RecordFields { value, value_dot, ..RecordFields::bare(key, Kind::Value, dot, seen.floor()) };
+                self.store_merged(key, &fields, only.value, counted, check)?
+            }
+            _ => {
+                let context = seen.to_context();
+                let fields = fields_of_only(key, without_idle_expiry(only), &context);
+                self.store_merged(key, &fields, only.value, counted, check)?
+            }
+        };
         self.adopt_clocks([only.dot].into_iter(), now_ms);
         self.counts.merges += 1;
         Ok(Merged { changed: true, after })
+    }
+
+    /// Stores the record of a single version with this value. Returns the commit that a reply waits for.
+    #[inline(always)]
+    fn store_merged(
+        &mut self,
+        key: &Key<'_>,
+        fields: &RecordFields<'_>,
+        value: Option<&[u8]>,
+        counted: &KeyPresence,
+        check: SpaceCheck,
+    ) -> Result<Option<Commit>, Refusal> {
+        let bytes = self.check_length(fields)?;
+        let destination = self.destination_for(bytes, value, check)?;
+        Ok(self.store_record(key, fields, bytes, destination, counted))
     }
 
     /// Admission control for a merge whose incoming value is `newest`. `deletes`: it leaves only tombstones.

@@ -164,12 +164,14 @@ impl Replica {
         &mut self,
         context: &mut EventContext<'_>,
         request: &mut WriteRequest,
-        WriteMode { target, mark, is_claimed, is_early, is_admitted, .. }: WriteMode,
+        WriteMode { target, mark, is_claimed, base, is_early, is_admitted }: WriteMode,
         beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
     ) {
         let (object, mut refusal) = match left {
+            // A conditional accept has found that this node is an acceptor.
+            Left::Object(object) if base.is_some() => (object, None),
             Left::Object(object) => (object, self.refusal(context, key.partition, (target, object))),
             Left::Others(others) => (others, Some(Refusal::Floor)),
         };

@@ -532,7 +532,7 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
 }
 
 /// As [`encode_object`], for one sibling.
-#[inline(always)]
+#[inline(never)]
 pub fn encode_single(context: &Context, only: SiblingRef<'_>, out: &mut Vec<u8>) {
     assert!(context.covers(only.dot), "siblings are in context");
     out.push(format_of(&only));

@@ -143,7 +143,7 @@ impl<D: Disk> Execution<D> {
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
     }
 
-    #[inline]
+    #[inline(always)]
     fn blind_put<'a>(&self, core: &Core, token: ClientToken, request: &'a Request<'a>, write: Write<'a>) -> Put<'a> {
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
         let own = own.filter(|own| !own.has_expired(core.now.unix_ms));

@@ -92,9 +92,15 @@ impl TaskQueue {
     /// Gives the first task its full time, however long this event-loop iteration has taken so far.
     #[inline]
     pub(super) fn reset_deadline(&mut self, core: &Core) {
+        self.reset_deadline_at(core, core.precise_ns());
+    }
+
+    /// The same, if the steady clock has just shown `now_ns`.
+    #[inline]
+    pub(super) fn reset_deadline_at(&mut self, core: &Core, now_ns: u64) {
         self.tries = 0;
         self.extensions = 0;
-        self.deadline_us = core.precise_ns() / 1000 + core.timeout_us();
+        self.deadline_us = now_ns / 1000 + core.timeout_us();
     }
 
     /// Extends a deadline that is about to pass, by twice as much each time: a new round queues behind all others again.

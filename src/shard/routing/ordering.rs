@@ -106,6 +106,7 @@ pub(super) fn may_write(row: &Row) -> bool {
 }
 
 /// The key of a command that has exactly one, and goes straight to its key queue.
+#[inline(always)]
 fn only_key<'a>(row: &Row, args: Args<'a>) -> Option<&'a [u8]> {
     let at = match row.route {
         Route::OneKey | Route::Protocol | Route::Script => row.key_argument()?,

@@ -39,7 +39,7 @@ impl<'a> RecordRef<'a> {
     /// A view of the record at the start of `bytes`, which were checked when they came into memory.
     /// Panics if they are too short.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn checked_before(bytes: &'a [u8]) -> RecordRef<'a> {
         let total_bytes = u32::from_le_bytes(array(bytes, 4)) as usize;
         let bytes = &bytes[..total_bytes];

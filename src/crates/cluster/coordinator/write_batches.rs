@@ -115,7 +115,7 @@ impl OpenBatch {
         self.key_filter[word] & bit != 0 && self.batch.writes.iter().any(|write| write.hash == hash)
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, copy: &BatchedCopy<'_>) {
         let BatchEntry { key: Key { partition, hash, .. }, mark, .. } = copy.entry;
         let (word, bit) = filter_bit(hash);
@@ -189,7 +189,7 @@ impl EventContext<'_> {
     }
 
     /// The index of the open batch that takes a copy; `None` if the node's cores are unknown, or too many batches are in flight.
-    #[inline]
+    #[inline(always)]
     fn batch_for(&mut self, node: NodeId, copy: &BatchedCopy<'_>) -> Option<usize> {
         let core = self.routes.core_for_digests(node, copy.entry.key.partition)?;
         let open = &self.common.write_batches.open;

@@ -192,14 +192,14 @@ impl EventContext<'_> {
     }
 
     /// The fullness of a write's quorum, if it refuses the write.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn quorum_refusal(&self, key: &Key<'_>, write: &Write<'_>, quorum: Quorum) -> Option<Fullness> {
         self.quorum_fullness(key.partition, quorum).filter(|fullness| self.is_refused_at(*fullness, key, write))
     }
 
     /// This core's fullness, if it refuses a write. It must not coordinate it then: losing its own copy would cost it its
     /// actor (rule S1).
-    #[inline]
+    #[inline(always)]
     pub(crate) fn own_refusal(&mut self, key: &Key<'_>, write: &Write<'_>) -> Option<Fullness> {
         self.refresh_fullness().filter(|own| self.is_refused_at(*own, key, write))
     }

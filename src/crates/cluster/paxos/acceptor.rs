@@ -199,6 +199,7 @@ impl Grant {
     }
 
     /// Tells that acceptor how the round has ended.
+    #[inline]
     pub(crate) fn tell_queue(&self, context: &mut EventContext<'_>, partition: PartitionId, message: &Message<'_>) {
         if let Some(acceptor) = self.queued_at {
             let message = context.write_message(partition, RequestId::NONE, message);

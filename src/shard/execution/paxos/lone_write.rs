@@ -114,7 +114,7 @@ impl<D: Disk> Execution<D> {
             return Attempt::Failed;
         };
         queue.enter(BatchState::Loading);
-        queue.reset_deadline(core);
+        queue.reset_deadline_at(core, core.timed_ns());
         queue.tries = 1;
         queue.enter(BatchState::Committing);
         self.operations.get_mut(token).purpose = Purpose::LoneWrite(LoneWrite { tasks, sent });

@@ -63,7 +63,7 @@ pub(super) fn writes(object: &ReadObject<'_>, change: &Change) -> bool {
 
 impl<D: Disk> Execution<D> {
     /// Whether a client's commands may run on this object from the own copy.
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_run_on(&self, core: &Core, client: u64, hash: u128, object: &ReadObject<'_>) -> bool {
         self.own_write(core, client, hash).is_none_or(|own| object.covers(own.dot)) && is_self_contained(object)
     }

@@ -89,6 +89,7 @@ impl Put {
     }
 
     /// Handles a replica's answer to the condition, if this is one. Returns true unless it counts as that of an accept.
+    #[inline(always)]
     pub(super) fn on_condition_answered(
         &mut self,
         context: &mut EventContext<'_>,
