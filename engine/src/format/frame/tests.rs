@@ -223,3 +223,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_frame_is_the_same_whatever_part_of_its_buffer_was_zeros() {
+    let records = three();
+    let expected = frame(&records);
+    let payload = records.concat();
+    let end = FRAME_HEADER_BYTES + payload.len();
+    for zeros in [0..0, 80..end - 16, 80..4096, end..4096, end + 16..4096, end + 16..2000, 5000..8192] {
+        let mut buffer: Vec<u8> = (0..expected.len()).map(|at| if zeros.contains(&at) { 0 } else { 0xaa }).collect();
+        buffer[FRAME_HEADER_BYTES..end].copy_from_slice(&payload);
+        seal_over(&mut buffer, &frame_fields(payload.len(), 3), zeros.clone());
+        assert_eq!(buffer, expected, "{zeros:?}");
+    }
+}

@@ -23,6 +23,12 @@ fn ask_briskly(world: &mut World, client: Client, command: &str) -> String {
     reply
 }
 
+/// A counter of node 0, once its cores have published it.
+fn published(world: &mut World, metric: Metric) -> u64 {
+    world.run_for(SECOND);
+    world.node(0).metrics.sum(metric)
+}
+
 #[test]
 fn uncontended_writes_need_no_prepare() {
     let (mut world, clients) = settled_cluster(2);
@@ -38,7 +44,7 @@ fn uncontended_writes_need_no_prepare() {
             );
         }
     }
-    assert_eq!(world.node(0).metrics.sum(Metric::ClaimsAgain), 0);
+    assert_eq!(published(&mut world, Metric::ClaimsAgain), 0);
 }
 
 /// The reply to a command through node 0, which alone lacks the last SET of its key.
@@ -56,4 +62,40 @@ fn a_stale_copy_decides_no_reply() {
     assert_eq!(reply_beside_stale_copy("SET k 7 IFEQ 5"), "+OK");
     let _on = annulus::deliberate_bug("stale-copy-answers").unwrap().switch_on();
     assert_eq!(reply_beside_stale_copy("SET k 7 IFEQ 5"), "$-1");
+}
+
+/// The replies to some commands through one node, with a pause before each.
+fn replies_with_pause(commands: &str, pause: u64) -> Vec<String> {
+    let (mut world, [client, ..]) = settled_cluster(1);
+    assert_eq!(ask_briskly(&mut world, client, "SET other 1"), "+OK");
+    let ask = |command| {
+        world.run_for(pause);
+        format!("{command:.40}: {}", ask_briskly(&mut world, client, command))
+    };
+    commands.split("; ").map(ask).collect()
+}
+
+#[test]
+fn commands_reply_as_they_do_in_classic_rounds() {
+    let large = "x".repeat(3_000);
+    let commands = format!(
+        "SET s 1 NX; SET s 2 NX; SET s 3 GET; INCR s; INCRBY s one; APPEND s x; INCR s; GETDEL s; GETDEL s; DEL s; \
+         SET t 1 NX EX 100; INCR t; EXPIRE t 200; EXPIRE t 50; PERSIST t; TTL t; EXPIRE t 0; EXISTS t; \
+         HSET h f 1 g 2; HSET h f; HINCRBY h f 2; HDEL h g; EXPIRE h 100; HGETALL h; INCR h; HDEL h f; EXISTS h; \
+         LPOP l; RPUSH l a {large}; RPUSH l {large} {large}; RPUSH l {large} {large} b; LPOP l; RPOP l; LLEN l"
+    );
+    // After this pause no replica has replied lately.
+    let classic = replies_with_pause(&commands, 200 * MILLISECOND);
+    assert_eq!(replies_with_pause(&commands, 0), classic);
+    assert_eq!(classic.last().unwrap(), "LLEN l: :5");
+}
+
+#[test]
+fn the_commands_of_one_iteration_share_a_write() {
+    let (mut world, [client, ..]) = settled_cluster(1);
+    assert_eq!(ask_briskly(&mut world, client, "SET other 1"), "+OK");
+    world.hold(|message| message.kind == Prepare);
+    world.say(client, "INCR rate; EXPIRE rate 60");
+    assert_eq!(world.receive(client, 2), [":1", ":1"]);
+    assert_eq!(published(&mut world, Metric::Claims), 1);
 }
