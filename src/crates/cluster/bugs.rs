@@ -54,6 +54,8 @@ pub(crate) const CONDITIONAL_BALLOT_NOT_KEPT: Bug = Bug::new("conditional-ballot
 pub(crate) const CONDITIONAL_PREEMPTS_ROUND: Bug = Bug::new("conditional-preempts-round");
 /// A node sends conditional accepts although the other replicas have fallen silent.
 pub(crate) const CONDITIONAL_TO_SILENT_REPLICAS: Bug = Bug::new("conditional-to-silent-replicas");
+/// A node takes a ballot for a conditional accept that it will not send, because another replica is full.
+pub(crate) const BALLOT_BESIDE_FULL_REPLICA: Bug = Bug::new("ballot-beside-full-replica");
 /// A node sends conditional accepts although two replicas are no majority.
 pub(crate) const CONDITIONAL_WITHOUT_MAJORITY: Bug = Bug::new("conditional-without-majority");
 /// The proposer of a conditional accept gives other rounds its promise meanwhile.
@@ -97,6 +99,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     CONDITIONAL_BALLOT_NOT_KEPT,
     CONDITIONAL_PREEMPTS_ROUND,
     CONDITIONAL_TO_SILENT_REPLICAS,
+    BALLOT_BESIDE_FULL_REPLICA,
     CONDITIONAL_WITHOUT_MAJORITY,
     PROPOSER_DOES_NOT_HOLD,
     PROPOSER_STORES_AT_ONCE,

@@ -71,6 +71,7 @@ pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum
     };
     let Some(HealthyPartition { replicas, .. }) = context.healthy(key.partition) else { return false };
     applies(context, replicas, quorum)
+        && (context.has_no_trouble() || all_take_part(context, key.partition, replicas))
         && replicas.iter().all(is_heard)
         && context.common.acceptor.is_free(key.hash, now_us)
         && context.store.object_bytes(key) < COPY_BYTES_MAX
@@ -85,6 +86,15 @@ fn applies(context: &EventContext<'_>, replicas: &[NodeId], quorum: Quorum) -> b
         && (promises_needed(quorum).max(quorum.dw) == 2 || bugs::CONDITIONAL_WITHOUT_MAJORITY.is_on())
         && context.routes.supports(Feature::ConditionalAccepts)
         && !context.store.evicts()
+}
+
+/// Whether all other replicas would get a conditional accept (rule C10).
+#[cold]
+fn all_take_part(context: &EventContext<'_>, partition: PartitionId, replicas: &[NodeId]) -> bool {
+    let has_room =
+        |replica| context.fullness_of(replica, partition).is_none() || bugs::BALLOT_BESIDE_FULL_REPLICA.is_on();
+    let mut others = replicas.iter().copied().filter(|replica| *replica != context.common.node);
+    others.all(|replica| context.takes_batches(replica) && has_room(replica))
 }
 
 /// Whether a partition's state lets this node take part in a conditional accept under a fingerprint (rule C7).

@@ -6,7 +6,7 @@ mod schedules;
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::event::{Event, Quorum};
-use annulus_object::Object;
+use annulus_object::{Context, Fullness, Object};
 
 use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, assert_holds_but_for, node, values};
 
@@ -351,4 +351,60 @@ fn a_plain_value_counts_as_a_base_once_it_is_on_the_disk() {
         world.settle();
         is_refused(&world, client)
     });
+}
+
+#[test]
+fn full_nodes_take_no_part() {
+    for full in [&[0][..], &[1, 2]] {
+        let mut world = world_of(3);
+        for index in full {
+            world.nodes[*index].store.fullness = Some(Fullness::Memory);
+        }
+        let client = append(&mut world, 0, 'a');
+        world.settle();
+        assert!(is_refused(&world, client), "full: {full:?}");
+        assert!((0..3).all(|replica| value_on(&world, replica).is_empty()));
+    }
+}
+
+#[test]
+fn one_full_replica_leaves_no_command_in_doubt() {
+    assert_holds_but_for(&["ballot-beside-full-replica"], || {
+        let mut world = world_of(3);
+        world.nodes[1].store.fullness = Some(Fullness::Memory);
+        world.wait(10);
+        world.nodes[2].skew_ms = 20;
+        let attempt = try_append(&mut world, 2, 'a');
+        world.settle();
+        assert!(attempt.is_none_or(|client| is_refused(&world, client)));
+        let round = world.prepare(2, KEY);
+        world.settle();
+        // The full replica would refuse the value.
+        world.cuts.insert((0, 1));
+        commits(&mut world, 2, round, 'a')
+    });
+}
+
+#[test]
+fn a_write_beyond_the_limit_of_a_batch_is_refused_unsent() {
+    let mut world = world_of(3);
+    world.sent.clear();
+    let value = vec![b'x'; 16 << 10];
+    let options = WriteOptions { value: Some(&value), context: Some(Context::default()), ..WriteOptions::default() };
+    let client = world.accept_if_unchanged(0, KEY, &options, None);
+    world.end_turn(0);
+    assert!(is_refused(&world, client) && world.sent.is_empty());
+}
+
+#[test]
+fn a_key_stays_classic_for_a_while_after_the_write_of_another_node() {
+    let mut world = world_of(3);
+    append(&mut world, 1, 'a');
+    world.settle();
+    assert!(world.read_if_free(0, KEY).is_none());
+    world.wait(30);
+    exchange_writes(&mut world);
+    let client = append(&mut world, 0, 'b');
+    world.settle();
+    assert!(world.is_written(client));
 }
