@@ -130,12 +130,17 @@ impl Index {
         old.map(PackedEntry::unpack)
     }
 
-    /// Stores `entry` if the key's entry has the same flags and actor, and a lower clock. Returns the one that it replaced.
+    /// Stores `entry` if the key's entry has the same flags, and `is_older`. Returns the one that it replaced.
     #[inline(always)]
-    pub(crate) fn advance_to(&mut self, partition: u16, entry: Entry) -> Option<Entry> {
+    pub(crate) fn replace_if(
+        &mut self,
+        partition: u16,
+        entry: Entry,
+        is_older: impl FnOnce(&Entry) -> bool,
+    ) -> Option<Entry> {
         let slot = self.table_mut(partition).table.get_mut(entry.hash)?;
         let old = slot.unpack();
-        if old.flags != entry.flags || old.actor_slot != entry.actor_slot || old.clock >= entry.clock {
+        if old.flags != entry.flags || !is_older(&old) {
             return None;
         }
         *slot = entry.pack();

@@ -333,6 +333,27 @@ impl SideTable {
         self.details_of(*row).map_or(&[], |details| &details.context)
     }
 
+    /// Replaces the context entries of a row that has as many, and nothing else. Returns false and changes nothing otherwise.
+    #[inline(always)]
+    pub(crate) fn replace_context(
+        &mut self,
+        partition: u16,
+        hash: IndexHash,
+        context: impl ExactSizeIterator<Item = (Actor, Clock)>,
+    ) -> bool {
+        let row = *self.table(partition).get(hash).expect("an entry with the flag has a row");
+        let Some(number) = row.details() else { return false };
+        let details = self.details.get_mut(number).expect("details live as long as their slot");
+        let has_only_context = row.instant() == 0 && row.database() == Database::ZERO && details.has_only_context();
+        if !has_only_context || details.context.len() != context.len() {
+            return false;
+        }
+        for (slot, entry) in details.context.iter_mut().zip(context) {
+            *slot = entry;
+        }
+        true
+    }
+
     /// The [`Extra::expires_at_ms`] of the key's row, which must exist.
     pub(crate) fn expires_at_ms(&self, partition: u16, hash: IndexHash) -> u64 {
         self.table(partition).get(hash).expect("an entry with the flag has a row").expires_at_ms()

@@ -285,17 +285,38 @@ impl KeyDirectory {
         (entry, old)
     }
 
-    /// As [`KeyDirectory::insert`], for a value that needs no row in the side table. Returns `None` and changes nothing unless
-    /// the key's entry is such a value too: an earlier one with the same actor and floor.
+    /// As [`KeyDirectory::insert`], for a value without expiry or purge time. Returns `None` and changes nothing unless it
+    /// supersedes such a value, whose context has as many entries.
     #[inline(always)]
-    pub(crate) fn replace_bare_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
-        let (partition, dot) = (record.partition(), record.dot());
+    pub(crate) fn replace_lasting_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
+        let context = record.context_of_lasting_value()?;
+        let partition = record.partition();
+        let dot = record.dot();
+        let floor = record.floor();
         let hash = IndexHash::of(record.hash());
-        let actor_slot = self.actors.intern(dot.actor, record.floor()).ok()?;
+        let actor_slot = self.actors.intern(dot.actor, floor).ok()?;
         let size_class = size_class(record.total_bytes());
-        let new = Entry { hash, clock: dot.clock, actor_slot, place, size_class, flags: Flags::NONE };
-        let old = self.index.advance_to(partition, new)?;
-        self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, dot.actor)));
+        let mut new = Entry { hash, clock: dot.clock, actor_slot, place, size_class, flags: Flags::NONE };
+        if context.len() == 0 {
+            let old =
+                self.index.replace_if(partition, new, |old| old.actor_slot == actor_slot && old.clock < dot.clock)?;
+            self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, dot.actor)));
+            return Some((new, old));
+        }
+        new.flags = Flags::EXTRA;
+        let old = self.index.get(partition, hash).filter(|old| old.flags == new.flags)?;
+        let (old_actor, _) = self.actors.resolve(old.actor_slot)?;
+        let covers = |seen: Dot| {
+            let has = |(actor, clock): (Actor, Clock)| actor == seen.actor && clock >= seen.clock;
+            seen.clock <= floor || has((dot.actor, dot.clock)) || context.clone().any(has)
+        };
+        if !self.is_superseded(partition, &old, dot, floor, covers)
+            || !self.side.replace_context(partition, hash, context)
+        {
+            return None;
+        }
+        self.index.replace_if(partition, new, |_| true).expect("the entry has just been found");
+        self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, old_actor)));
         Some((new, old))
     }
 

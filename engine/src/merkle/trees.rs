@@ -218,7 +218,13 @@ impl KeyDirectory {
         if let Some(old) = old {
             difference = difference.minus(item_of(hash, old));
         }
-        self.trees.change(partition, hash, new.clock, |tree| tree.change(hash, difference, u64::wrapping_add));
+        self.trees.change(
+            partition,
+            hash,
+            new.clock,
+            #[inline(always)]
+            |tree| tree.change(hash, difference, u64::wrapping_add),
+        );
     }
 
     /// Like [`KeyDirectory::tree_insert`], where either state may have any number of siblings. Call it while the side

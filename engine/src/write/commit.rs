@@ -153,7 +153,7 @@ impl<D: Disk> Engine<D> {
         if is_deleted_by_flush_all || self.hints.was_dropped(hash, commit) {
             return;
         }
-        if record.is_bare_value() && self.index_in_place(record, place) {
+        if self.index_in_place(record, place) {
             if let Some(pending) = pending
                 && !is_in_log_cache
             {
@@ -206,15 +206,15 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Indexes a bare value, if its key's entry is an earlier one of the same actor. The key count stays as it is then, and so
-    /// do the side table and the ordered indexes. Returns false and changes nothing otherwise.
+    /// Indexes a lasting value that supersedes another. The key count stays as it is then, and so do all deadlines and the
+    /// ordered indexes. Returns false and changes nothing otherwise.
     #[inline(always)]
     fn index_in_place(&mut self, record: &RecordRef<'_>, place: Place) -> bool {
         let partition = record.partition();
         if self.ordered.is_in_use() || self.partitions.is_hints(partition) {
             return false;
         }
-        let Some((new, old)) = self.keydir.replace_bare_value(record, place) else { return false };
+        let Some((new, old)) = self.keydir.replace_lasting_value(record, place) else { return false };
         self.gained(partition, &new);
         self.lost(partition, &old);
         true

@@ -6,10 +6,10 @@
 
 use crate::databases::{check_counts, name};
 use crate::support::objects::{Met, Objects};
-use crate::support::{Node, Random, Told};
+use crate::support::{Node, Random, Told, limits, partition_of};
 use annulus_engine::Durability;
 use annulus_engine::disk::memory::MemoryDisk;
-use annulus_object::Database;
+use annulus_object::{Actor, Clock, Database, Dot, Object};
 
 pub(crate) struct Mix {
     pub steps: u64,
@@ -256,4 +256,28 @@ fn what_was_called_lost_and_is_there_becomes_a_sibling() {
 fn memory_only() {
     let mix = Mix { expiry: true, hints: true, durability: Durability::Memory, ..BASE };
     campaign("memory", &mix, |met, _| met.merges > 3000 && met.siblings_written > 500 && met.forgotten > 100);
+}
+
+#[test]
+fn the_index_follows_each_overwrite() {
+    let mut node = Node::among_others(Durability::Sync, limits());
+    let start_ms = node.now_ms;
+    let dot = |ms, actor| Dot::new(Clock::from_unix_ms(start_ms + ms, 0), Actor::new(actor, 1));
+    let late_ms = start_ms + 1_000_000;
+    let mut object = Object::default();
+    // The actor and the expiry of each write.
+    let writes = [(7, 0), (7, 0), (8, 0), (8, 0), (7, 0), (9, 0), (8, 0), (7, late_ms), (9, 0), (9, 0)];
+    for (ms, (actor, expires_at_ms)) in (1..).zip(writes) {
+        let context = object.context().clone();
+        object.write(dot(ms, actor), &context, Some(b"value".to_vec()), expires_at_ms);
+        assert!(node.take(b"k", &object));
+        node.settle_all();
+        let key = node.cores[0].key(b"k", partition_of(b"k"));
+        let versions = node.cores[0].versions(&key);
+        assert_eq!(&versions.context, object.context(), "write {ms}");
+        let stored: Vec<_> = versions.siblings.iter().map(|version| (version.dot, version.expires_at_ms)).collect();
+        assert_eq!(stored, [(dot(ms, actor), expires_at_ms)]);
+        assert_eq!(node.cores[0].keys(), 1);
+        node.check_trees();
+    }
 }

@@ -234,17 +234,21 @@ pub(super) fn version_fields(mut fields: &[u8]) -> VersionFields {
     found
 }
 
-/// Whether the index stores none of some checked optional fields.
+/// The context field among checked optional fields, empty if there is none. `None` if the index stores any other of them.
 #[inline(always)]
-pub(super) fn are_unindexed(mut fields: &[u8]) -> bool {
+pub(super) fn context_if_alone(mut fields: &[u8]) -> Option<&[u8]> {
+    let mut context: &[u8] = &[];
     while let Some((header, rest)) = fields.split_first_chunk::<FIELD_HEADER_BYTES>() {
         let header = u64::from_le_bytes(*header);
-        if !matches!(header as u16, TAG_VALUE_DOT | TAG_TYPED) {
-            return false;
+        let length = (header >> 32) as usize;
+        match header as u16 {
+            TAG_VALUE_DOT | TAG_TYPED => {}
+            TAG_CONTEXT => context = &rest[..length],
+            _ => return None,
         }
-        fields = &rest[(header >> 32) as usize..];
+        fields = &rest[length..];
     }
-    true
+    Some(context)
 }
 
 /// Walks the optional fields: `(tag, bytes)`, or an error as the last item.
@@ -318,7 +322,7 @@ pub(super) fn value_dot(bytes: &[u8]) -> Dot {
 
 /// The entries in a checked context field.
 #[inline]
-pub(super) fn entries(bytes: &[u8]) -> impl ExactSizeIterator<Item = (Actor, Clock)> {
+pub(super) fn entries(bytes: &[u8]) -> impl ExactSizeIterator<Item = (Actor, Clock)> + Clone {
     let (chunks, _) = bytes.as_chunks::<CONTEXT_ENTRY_BYTES>();
     chunks.iter().map(|chunk| {
         let actor = Actor::from_raw(u64::from_le_bytes(array(chunk, 0)));

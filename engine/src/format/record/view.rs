@@ -331,10 +331,16 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// Whether it is a visible value without expiry or purge time, whose dot and floor are its whole context.
+    /// The context entries of a visible value without expiry or purge time; `None` for any other record.
     #[inline(always)]
-    pub(crate) fn is_bare_value(&self) -> bool {
-        self.kind() == Kind::Value && optional::are_unindexed(self.fields()) && !value::is_hidden(self.body())
+    pub(crate) fn context_of_lasting_value(
+        &self,
+    ) -> Option<impl ExactSizeIterator<Item = (Actor, Clock)> + Clone + use<'a>> {
+        if self.kind() != Kind::Value {
+            return None;
+        }
+        let context = optional::context_if_alone(self.fields())?;
+        (!value::is_hidden(self.body())).then(|| optional::entries(context))
     }
 
     /// Whether the record is a single version without expiry, whose dot and floor are its whole context.
