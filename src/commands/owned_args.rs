@@ -50,8 +50,14 @@ impl OwnedArgs {
     }
 
     /// The arguments.
+    #[inline]
     pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
+        let mut arguments = SmallVec::new();
         let mut start = 0;
-        self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut start, *end)..*end]).collect()
+        for &end in &self.ends {
+            arguments.push(&self.bytes[start..end]);
+            start = end;
+        }
+        arguments
     }
 }
