@@ -21,7 +21,7 @@ use crate::disk::{Completion, Disk, File, OperationId};
 use crate::engine::{Engine, Event, Key};
 use crate::format::record::RecordRef;
 use crate::index::side_table::EXPIRY_MS_MAX;
-use crate::index::{Entry, IndexHash, Place, class_bytes};
+use crate::index::{Entry, Flags, IndexHash, Place, class_bytes};
 use crate::log::instance::Commit;
 use crate::log::segments::Segments;
 use crate::partition_files::PartitionFiles;
@@ -199,6 +199,13 @@ impl<D: Disk> Engine<D> {
         keys().for_each(|key| self.prefetch_for(need, key, 2));
     }
 
+    /// Prefetches only the index entries of a batch of keys.
+    pub fn warm_entries(&self, keys: &[Key<'_>]) {
+        for is_near in [false, true] {
+            keys.iter().for_each(|key| self.keydir.index.prefetch(key.partition, IndexHash::of(key.hash), is_near));
+        }
+    }
+
     #[inline(always)]
     fn prefetch_for(&self, need: Need, key: &Key<'_>, step: u8) {
         let hash = IndexHash::of(key.hash);
@@ -213,12 +220,11 @@ impl<D: Disk> Engine<D> {
             }
             return self.keydir.index.prefetch(key.partition, hash, step == 1);
         }
-        if !self.config.is_alone {
-            self.keydir.side.prefetch_details(key.partition, hash);
-        }
         // In memory the new record takes the place of the old one.
         if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
             self.prefetch_record(key.partition, hash);
+        } else if !self.config.is_alone {
+            self.keydir.side.prefetch_details(key.partition, hash);
         }
     }
 
@@ -227,6 +233,9 @@ impl<D: Disk> Engine<D> {
         let Some(entry) = self.keydir.index.get(partition, hash) else {
             return;
         };
+        if !self.config.is_alone && entry.flags.contains(Flags::EXTRA) {
+            self.keydir.side.prefetch_details(partition, hash);
+        }
         if let Some(bytes) = self.record_memory(&entry) {
             prefetch_bytes::<PREFETCH_BYTES>(bytes);
         }

@@ -371,6 +371,13 @@ impl<D: Disk> Execution<D> {
         }
     }
 
+    /// Prefetches what accepts need of their keys. All Paxos writes share one actor, so few of these keys have a context.
+    #[inline]
+    pub(super) fn prefetch_for_accepts(&self, keys: &[Key<'_>]) {
+        self.store.engine().warm_entries(keys);
+        self.prefetch_promises(keys.iter().map(|key| key.hash));
+    }
+
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.
     #[inline]
     pub fn run(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, out: &mut Vec<u8>) -> Reply {

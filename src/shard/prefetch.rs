@@ -81,9 +81,15 @@ impl Gathered {
         }
         if let Some(writes) = Unverified::new(bytes).likely_writes() {
             self.tell(core, execution);
+            let mut are_all_accepts = true;
             for (partition, hash, is_accept) in writes.filter(|(partition, ..)| is_own(core, *partition)) {
                 self.keys.push(Key { bytes: &[], partition, hash });
                 self.has_paxos |= is_accept;
+                are_all_accepts &= is_accept;
+            }
+            if are_all_accepts && self.keys.len() > 1 {
+                execution.prefetch_for_accepts(&self.keys);
+                self.keys.clear();
             }
             self.writes = true;
             self.tell(core, execution);
