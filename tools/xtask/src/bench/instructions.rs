@@ -126,6 +126,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     if let Some(unknown) = arguments.only.iter().find(|name| !stored.contains_key(name.as_str())) {
         return Err(format!("{STORED} has no count {unknown}"));
     }
+    if let Some(case) = arguments.only.iter().find_map(|name| name.strip_suffix("-frames")) {
+        return Err(format!("frames are counted with their case: use --only {case}"));
+    }
     for group in &GROUPS {
         let named = group.cases.iter().map(|(name, command)| (format!("{}{name}", group.prefix), *command));
         let cases: Vec<_> =
