@@ -18,6 +18,13 @@ use crate::index::{ACTOR_IN_SIDE_TABLE, Entry, Flags, IndexHash, Place, size_cla
 /// So many context entries of a record need no allocation.
 const INLINE_ENTRIES: usize = 4;
 
+/// Whether a record's context has the dot `seen`. The context consists of the record's own dot, its floor and its entries.
+#[inline(always)]
+fn record_covers(own: Dot, floor: Clock, mut entries: impl Iterator<Item = (Actor, Clock)>, seen: Dot) -> bool {
+    let has = |(actor, clock): (Actor, Clock)| actor == seen.actor && clock >= seen.clock;
+    seen.clock <= floor || has((own.actor, own.clock)) || entries.any(has)
+}
+
 /// The fields of a record that the index needs. They come from a record, or from the footer of a run.
 pub(crate) struct FieldsView<'a> {
     pub(crate) hash: u128,
@@ -126,8 +133,7 @@ impl<'a> FieldsView<'a> {
     /// Whether its context has a dot.
     #[inline]
     pub(super) fn covers(&self, dot: Dot) -> bool {
-        let has = |(actor, clock): (Actor, Clock)| actor == dot.actor && clock >= dot.clock;
-        dot.clock <= self.floor || has((self.dot.actor, self.dot.clock)) || self.context.iter().copied().any(has)
+        record_covers(self.dot, self.floor, self.context.iter().copied(), dot)
     }
 
     /// The dots of its siblings.
@@ -306,10 +312,7 @@ impl KeyDirectory {
         new.flags = Flags::EXTRA;
         let old = self.index.get(partition, hash).filter(|old| old.flags == new.flags)?;
         let (old_actor, _) = self.actors.resolve(old.actor_slot)?;
-        let covers = |seen: Dot| {
-            let has = |(actor, clock): (Actor, Clock)| actor == seen.actor && clock >= seen.clock;
-            seen.clock <= floor || has((dot.actor, dot.clock)) || context.clone().any(has)
-        };
+        let covers = |seen| record_covers(dot, floor, context.clone(), seen);
         if !self.is_superseded(partition, &old, dot, floor, covers)
             || !self.side.replace_context(partition, hash, context)
         {
