@@ -70,22 +70,22 @@ pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum
             || bugs::CONDITIONAL_TO_SILENT_REPLICAS.is_on()
     };
     let Some(HealthyPartition { replicas, .. }) = context.healthy(key.partition) else { return false };
-    applies(context, replicas, quorum)
-        && (context.has_no_trouble() || all_take_part(context, key.partition, replicas))
+    applies(context, key.partition, replicas, quorum)
         && replicas.iter().all(is_heard)
         && context.common.acceptor.is_free(key.hash, now_us)
         && context.store.object_bytes(key) < COPY_BYTES_MAX
         && context.store.object_at_once(Home::Owned(key.partition), key, out)
 }
 
-/// Whether this node and any other replica form the quorum. A cache's replica may have evicted the base by a horizon that
-/// only its reply to a prepare would bring (rule V1).
+/// Whether this node and any other replica form the quorum, and all of them take part. A cache's replica may have evicted
+/// the base by a horizon that only its reply to a prepare would bring (rule V1).
 #[inline]
-fn applies(context: &EventContext<'_>, replicas: &[NodeId], quorum: Quorum) -> bool {
+fn applies(context: &EventContext<'_>, partition: PartitionId, replicas: &[NodeId], quorum: Quorum) -> bool {
     replicas.len() == usize::from(quorum.n)
         && (promises_needed(quorum).max(quorum.dw) == 2 || bugs::CONDITIONAL_WITHOUT_MAJORITY.is_on())
         && context.routes.supports(Feature::ConditionalAccepts)
         && !context.store.evicts()
+        && (context.has_no_trouble() || all_take_part(context, partition, replicas))
 }
 
 /// Whether all other replicas would get a conditional accept (rule C10).
@@ -126,11 +126,12 @@ pub(crate) fn propose(
     let key = &write.key;
     let seen = write.context.expect("a client writes what it has read");
     assert!(base.0.is_none_or(|dot| seen.covers(dot)), "a conditional accept replaces its base");
-    // A proposal stores nothing here before its first yes, so one reading serves a whole batch.
+    // The write that opens a batch reads this core's fullness. A proposal stores nothing here before its first yes, so
+    // that reading serves all proposals in the batch.
     if !context.common.write_batches.has_open() {
         context.refresh_fullness();
     }
-    let is_able = applies(context, healthy.replicas, quorum)
+    let is_able = applies(context, key.partition, healthy.replicas, quorum)
         && write.bytes() < COPY_BYTES_MAX
         && context.common.limits.takes_value(write.wanted.value)
         && is_ready(context, key.partition)

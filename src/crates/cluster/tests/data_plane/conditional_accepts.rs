@@ -386,6 +386,18 @@ fn one_full_replica_leaves_no_command_in_doubt() {
 }
 
 #[test]
+fn a_write_beside_a_full_replica_is_refused_unsent() {
+    let mut world = world_of(3);
+    world.nodes[1].store.fullness = Some(Fullness::Memory);
+    world.wait(10);
+    world.sent.clear();
+    let options = WriteOptions { value: Some(b"v"), context: Some(Context::default()), ..WriteOptions::default() };
+    let client = world.accept_if_unchanged(2, KEY, &options, None);
+    world.end_turn(2);
+    assert!(is_refused(&world, client) && world.sent.is_empty());
+}
+
+#[test]
 fn a_write_beyond_the_limit_of_a_batch_is_refused_unsent() {
     let mut world = world_of(3);
     world.sent.clear();
