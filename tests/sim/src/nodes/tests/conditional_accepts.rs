@@ -64,15 +64,19 @@ fn a_stale_copy_decides_no_reply() {
     assert_eq!(reply_beside_stale_copy("SET k 7 IFEQ 5"), "$-1");
 }
 
-/// The replies to some commands through one node, with a pause before each.
-fn replies_with_pause(commands: &str, pause: u64) -> Vec<String> {
-    let (mut world, [client, ..]) = settled_cluster(1);
-    assert_eq!(ask_briskly(&mut world, client, "SET other 1"), "+OK");
-    let ask = |command| {
+/// The replies to some commands, with a pause before each. The first `nodes` nodes take turns, five commands at a time.
+fn replies_with_pause(commands: &str, cores: u16, nodes: usize, pause: u64) -> Vec<String> {
+    let (mut world, clients) = settled_cluster(cores);
+    let mut replies = Vec::new();
+    for (index, command) in commands.split("; ").enumerate() {
+        let client = clients[index / 5 % nodes];
+        let key = command.split(' ').nth(1).expect("every command has a key");
+        // This write lets the key's core hear from the other replicas.
+        assert_eq!(ask_briskly(&mut world, client, &format!("SET {{{key}}}other 1")), "+OK");
         world.run_for(pause);
-        format!("{command:.40}: {}", ask_briskly(&mut world, client, command))
-    };
-    commands.split("; ").map(ask).collect()
+        replies.push(format!("{command:.40}: {}", ask_briskly(&mut world, client, command)));
+    }
+    replies
 }
 
 #[test]
@@ -85,9 +89,14 @@ fn commands_reply_as_they_do_in_classic_rounds() {
          LPOP l; RPUSH l a {large}; RPUSH l {large} {large}; RPUSH l {large} {large} b; LPOP l; RPOP l; LLEN l"
     );
     // After this pause no replica has replied lately.
-    let classic = replies_with_pause(&commands, 200 * MILLISECOND);
-    assert_eq!(replies_with_pause(&commands, 0), classic);
+    let classic = replies_with_pause(&commands, 1, 1, 200 * MILLISECOND);
     assert_eq!(classic.last().unwrap(), "LLEN l: :5");
+    for (cores, nodes) in [(1, 1), (2, 1), (2, 3)] {
+        // The longer pause ends a key's contention, so that each node runs on a copy that another node has written.
+        for pause in [0, 30 * MILLISECOND] {
+            assert_eq!(replies_with_pause(&commands, cores, nodes, pause), classic, "{cores} cores, {nodes} nodes");
+        }
+    }
 }
 
 #[test]
