@@ -100,6 +100,42 @@ pub(crate) mod in_routing {
     }
 }
 
+pub(crate) mod in_flushdb {
+    /// A FLUSHDB in progress, which is now a job. Programs could name this type, but could get no value of it.
+    pub struct FlushDb(());
+}
+
+pub(crate) mod in_wide {
+    use std::sync::Arc;
+
+    use annulus_cluster::base::ids::NodeId;
+    use annulus_net::resp::Protocol;
+    use annulus_object::Database;
+
+    use crate::commands::consistency::ClientOptions;
+    use crate::commands::table::{Command, Row};
+    use crate::node::view::coverage::{Coverage, Position};
+    use crate::shard::execution::request::ReplyTo;
+
+    /// A SCAN over the cluster, which is now a job. Programs could create a value of this type, but could not use it.
+    pub struct Walk(());
+
+    impl Walk {
+        /// Creates a walk. The row must be that of SCAN.
+        pub fn new(
+            row: &'static Row,
+            _: (Position, Option<NodeId>, usize),
+            _: Arc<Coverage>,
+            _: ReplyTo,
+            _: (Protocol, ClientOptions),
+            _: Database,
+        ) -> Self {
+            assert_eq!(row.command(), Some(Command::Scan));
+            Self(())
+        }
+    }
+}
+
 pub(crate) mod in_clients {
     /// Now [`crate::shard::clients::pending_acks`].
     pub mod promises {

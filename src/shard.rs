@@ -24,9 +24,12 @@ pub mod core;
 mod core_part;
 mod delivery;
 pub mod execution;
+mod expected_reply;
 mod figures;
 mod housekeeping;
 mod interception;
+mod job_calls;
+mod jobs;
 mod keyspaces;
 pub mod links;
 pub mod listeners;
@@ -42,6 +45,7 @@ mod reservations;
 pub mod routing;
 mod security;
 pub mod slab;
+mod surroundings;
 #[cfg(test)]
 mod tests;
 mod tracer;
@@ -282,14 +286,6 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Begins the FLUSHDBs whose clients' earlier commands have all completed.
-    fn begin_flushdbs(&mut self) {
-        for number in std::mem::take(&mut self.core.emptyings) {
-            let (core, _, mut way) = self.layers();
-            way.reply(core, ReplyTo::Emptying { emptying: number }, b"");
-        }
-    }
-
     /// Continues the multi-round commands whose current round has ended.
     fn go_on_with_rounds(&mut self) {
         while let Some((session, number, replies)) = self.routing.next_ended_round() {
@@ -413,9 +409,6 @@ impl<D: Disk> Shard<D> {
             return;
         }
         let (to, protocol) = self.routing.end_operation(token);
-        if let Some(command) = self.routing.config_sets.remove(&token).filter(|_| result.is_ok()) {
-            return self.routing.configure_cores(&mut self.core, &command);
-        }
         let (core, _, mut way) = self.layers();
         way.answer(core, to, |core, out| {
             match result {
@@ -516,7 +509,7 @@ impl<D: Disk> Shard<D> {
             let (core, execution, mut way) = self.layers();
             execution.take_memory_grants(core, &mut way);
         }
-        self.begin_flushdbs();
+        self.run_jobs();
         self.routing.expire_pops(self.core.now_us());
         self.commit_open_batches(false);
         self.step_trees();
@@ -527,7 +520,6 @@ impl<D: Disk> Shard<D> {
         self.execution.retry_scan_reads();
         self.take_ended();
         self.step_transactions();
-        self.take_script_listings();
         self.go_on_with_rounds();
         self.pace_publishers();
         self.resume_sessions();
@@ -567,6 +559,7 @@ impl<D: Disk> Shard<D> {
         let deadlines = [
             self.routing.blocked.next_deadline_us(),
             write_due_us,
+            self.core.jobs.next_due_us(),
             self.core.interception.deadline_us(self.core.now_us()),
         ];
         deadlines.into_iter().flatten().map(until).fold(self.sleep_until_housekeeping(), Duration::min)
@@ -582,7 +575,6 @@ impl<D: Disk> Shard<D> {
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
         let is_due = is_due || self.execution.transactions.has_due() || self.can_publish_events();
         let is_due = is_due || self.execution.observers.tracking.has_due;
-        let is_due = is_due || !self.routing.script_listings.ended.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

@@ -1,4 +1,4 @@
-//! The reply path: to a client, into a gather, or to another core or node.
+//! The reply path: to a client, into a gather, to a job, or to another core or node.
 
 use std::net::SocketAddr;
 
@@ -32,15 +32,7 @@ impl Answers for ReplyRouter<'_> {
             ReplyTo::Core { core: asker, token } => {
                 self.routing.mesh.replies_to(asker).push_reply(token, |out| write(core, out));
             }
-            ReplyTo::Nobody
-            | ReplyTo::Gather { .. }
-            | ReplyTo::Walk { .. }
-            | ReplyTo::Emptying { .. }
-            | ReplyTo::Rounds { .. }
-            | ReplyTo::Listing { .. }
-            | ReplyTo::Survey { .. }
-            | ReplyTo::Trace { .. }
-            | ReplyTo::Peer { .. } => {
+            _ => {
                 let mut reply = Vec::new();
                 if write(core, &mut reply) == Reply::Ready {
                     self.pass_on(core, to, &reply);
@@ -71,47 +63,17 @@ impl ReplyRouter<'_> {
                 if let ReplyTo::Rounds { number } = merged.to() {
                     return self.routing.end_round(number, merged.into_parts());
                 }
-                if merged.to() == ReplyTo::Nobody {
-                    return self.routing.script_listings.on_gathered(gather, &merged);
-                }
-                if let ReplyTo::Listing { number } = merged.to() {
-                    if let Some((to, keys)) =
-                        self.routing.on_listing_replies(core, self.links, number, merged.into_parts())
-                    {
-                        self.reply(core, to, &keys);
-                    }
-                    return;
+                if let Some(job) = core.jobs.take_waiter(gather) {
+                    return job.send(merged.into_parts());
                 }
                 self.answer(core, merged.to(), |_, out| {
                     merged.finish(out);
                     Reply::Ready
                 });
             }
-            ReplyTo::Rounds { .. } | ReplyTo::Listing { .. } => {
-                unreachable!("the units of a round answer through a gather")
-            }
-            ReplyTo::Walk { walk } => {
-                if let Some((to, merged)) = self.routing.on_walk_answer(core, self.links, walk, reply) {
-                    self.reply(core, to, &merged);
-                }
-            }
-            ReplyTo::Emptying { emptying: number } => {
-                if let Some((to, merged)) = self.routing.on_flushdb_answer(core, self.links, number, reply) {
-                    self.reply(core, to, &merged);
-                }
-            }
-            ReplyTo::Survey { survey, part } => {
-                if let Some((to, merged)) = self.routing.on_report(core, survey, part, reply) {
-                    self.reply(core, to, &merged);
-                }
-            }
-            ReplyTo::Trace { number } => {
-                if let Some((to, trace)) = self.routing.on_traced_reply(core, self.links, number, reply) {
-                    self.reply(core, to, &trace);
-                }
-            }
             ReplyTo::Peer { part } => self.routing.parts.answer(core, self.links, part, reply),
             ReplyTo::Session { .. } | ReplyTo::Core { .. } => unreachable!("these were written where they leave"),
+            _ => unreachable!("rounds and jobs get their replies through a gather"),
         }
     }
 }

@@ -125,7 +125,6 @@ impl<D: Disk> Shard<D> {
     pub(super) fn tick_waiters(&mut self) {
         let Self { core, execution, links, .. } = self;
         execution.observers.waiters.tick(!core.cluster.is_standalone(), |key| watch_at_replica(core, links, key));
-        self.routing.script_listings.expire(self.core.now_us());
         self.unblock_closed();
     }
 

@@ -6,14 +6,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use annulus_base::random;
-use annulus_cluster::base::feature::Feature;
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::data_plane::cut_off::Suspects;
 use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
-use annulus_cluster::placement::route::Routes;
 use annulus_net::ring::ConnectionId;
-use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
+use annulus_object::keyspace::Policy;
 
+use super::jobs::Jobs;
+use super::jobs::io::CoreView;
 use super::notifier::Notifier;
 use super::reservations::Reservations;
 use crate::commands::Args;
@@ -22,12 +21,11 @@ use crate::commands::acl::login::Login;
 use crate::commands::call::{CollectionState, Scope};
 use crate::commands::client_state::ClientState;
 use crate::commands::consistency::Consistency;
-use crate::commands::hash::expiring::ExpiryContext;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
 use crate::commands::table::{self, Command, Group, Row};
 use crate::commands::transactions::Budget;
-use crate::config::{Config, LogLevel, QuorumConfig, RuntimeConfig, WhenCutOff};
+use crate::config::{LogLevel, QuorumConfig, RuntimeConfig, WhenCutOff};
 use crate::node::Node;
 use crate::node::core_map::CoreMap;
 use crate::node::files::snapshot::Task;
@@ -47,6 +45,8 @@ use crate::shard::interception::Interception;
 use crate::shard::listeners::Listeners;
 use crate::shard::tracer::Tracer;
 use crate::shard::tracking::TrackingNotice;
+
+pub use super::surroundings::Surroundings;
 
 /// From this round trip on, the deadline grows by so many round trips. A forwarded Paxos round takes four, and may
 /// wait for other rounds of its key.
@@ -97,100 +97,10 @@ pub struct Outbox {
 pub enum Lone {
     /// An admin request, which the control plane runs.
     Operation(Operation),
-    /// A FLUSHDB, by its index.
+    /// A job such as FLUSHDB, by its id. The variant keeps its released name.
     Emptying(u32),
     /// A change of users.
     ChangeUsers(Box<UserChange>),
-}
-
-/// The cluster as a core sees it.
-#[derive(Debug)]
-pub struct Surroundings {
-    /// The members, and the replicas of each partition.
-    pub view: Arc<ClusterView>,
-    /// Whether the node is standalone. The field keeps its released name.
-    pub is_alone: bool,
-    /// The partitions have replicas. Until then no command on keys is served.
-    pub has_owners: bool,
-    /// The partitions that this core covers for whole-keyspace commands; `None` while the node is standalone.
-    pub coverage: Option<OwnCoverage>,
-    /// The default quorums.
-    pub quorums: QuorumConfig,
-    /// The quorums are lower than configured, because too few nodes are reachable and `when-cut-off` is `serve`.
-    pub is_cut_off: bool,
-    /// The keyspaces.
-    pub(crate) keyspaces: Arc<Keyspaces>,
-    /// Some keyspace may guarantee less for a write than the node's settings do.
-    pub(crate) has_weaker_keyspace: bool,
-    /// The active members that are reachable.
-    pub(crate) reachable: usize,
-    /// The default quorums at the view's replication factor, while all members are reachable.
-    pub(crate) configured: QuorumConfig,
-    /// The quorum of a request without a keyspace or overrides.
-    default_quorum: Quorum,
-}
-
-impl Surroundings {
-    /// Whether commands run directly on the engine, because the node has no peers.
-    #[inline]
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.is_alone
-    }
-
-    /// Tells handlers what the members support. The next tick brings the cluster time.
-    fn configure(&self, collections: &mut CollectionState) {
-        let lacks = |feature| !self.is_standalone() && !self.view.routes.supports(feature);
-        collections.refuses_streams = lacks(Feature::Streams);
-        collections.field_expiry = ExpiryContext {
-            has_old_member: lacks(Feature::FieldExpiry),
-            cluster_time_ms: (!self.is_standalone()).then_some(0),
-        };
-    }
-
-    fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
-        let is_standalone = view.is_standalone();
-        let coverage = (!is_standalone).then(|| OwnCoverage::of(&view, map, core));
-        let configured = config.quorums_at(view.wanted);
-        let in_force = configured.capped(view.copies);
-        let reachable = view.active().filter(|member| member.is_up).count();
-        let among = in_force.among(reachable);
-        let is_cut_off = config.when_cut_off == WhenCutOff::Serve && among != in_force && !is_standalone;
-        let quorums = if is_cut_off { among } else { configured };
-        let keyspaces = Arc::clone(view.routes.shared_keyspaces());
-        let has_weaker_keyspace = keyspaces.list().iter().any(|Keyspace { policy, .. }| {
-            let sets_writes = policy.w.is_some() || policy.dw.is_some() || policy.serves_cut_off.is_some();
-            policy.acks_early || sets_writes && view.copies > 1
-        });
-        Self {
-            is_alone: is_standalone,
-            has_owners: view.has_owners(),
-            coverage,
-            quorums,
-            is_cut_off,
-            keyspaces,
-            has_weaker_keyspace,
-            reachable,
-            configured,
-            default_quorum: Consistency::default().quorum(&quorums, view.copies),
-            view,
-        }
-    }
-
-    /// This core's coverage. The node must not be standalone (asserted).
-    pub fn coverage(&self) -> &OwnCoverage {
-        self.coverage.as_ref().expect("a cluster node has a coverage map")
-    }
-
-    /// Whether this node is a replica of a partition.
-    #[inline]
-    pub(super) fn is_replica(&self, partition: u16) -> bool {
-        self.view.routes.owners(partition).contains(&self.view.own)
-    }
-
-    /// A node's peer address, if the view has it.
-    pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        self.view.member(node).and_then(|member| member.address)
-    }
 }
 
 /// The state that all components of a core share.
@@ -225,8 +135,9 @@ pub struct Core {
     pub scripts: Scripts,
     /// The memory budget for its clients' transactions.
     pub transactions: Arc<Budget>,
-    /// FLUSHDBs that may begin, by index.
+    /// The jobs whose clients have got all earlier replies, so that they may begin. The field keeps its released name.
     pub emptyings: Vec<u32>,
+    pub(super) jobs: Jobs,
     /// Counters of the core.
     pub counts: CoreCounts,
     /// Reads that found their key.
@@ -310,25 +221,7 @@ impl Core {
     /// The quorum sizes of a request now.
     #[inline(always)]
     pub(crate) fn quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
-        if consistency == Consistency::default() && matches!(*policy, Policy::DEFAULT) {
-            return self.cluster.default_quorum;
-        }
-        self.special_quorum(consistency, policy)
-    }
-
-    fn special_quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
-        let cluster = &self.cluster;
-        if matches!(*policy, Policy::DEFAULT) {
-            return consistency.quorum(&cluster.quorums, cluster.view.copies);
-        }
-        let reachable = self.serves_cut_off(policy).then_some(cluster.reachable);
-        consistency.quorum_under(policy, &cluster.configured, cluster.view.copies, reachable)
-    }
-
-    /// Whether `when-cut-off` is `serve` for a key with this policy.
-    #[inline]
-    pub(crate) fn serves_cut_off(&self, policy: &Policy) -> bool {
-        policy.serves_cut_off.unwrap_or(self.node.config.when_cut_off == WhenCutOff::Serve)
+        self.cluster.quorum(consistency, policy)
     }
 
     /// The parts of the core that a data command on this key may use.
@@ -383,6 +276,7 @@ impl Core {
             outbox: Outbox::default(),
             listeners: Listeners::default(),
             emptyings: Vec::new(),
+            jobs: Jobs::default(),
             counts: CoreCounts::new(),
             hits: 0,
             misses: 0,
@@ -413,8 +307,24 @@ impl Core {
         match lone {
             None => {}
             Some(Lone::Operation(operation)) => self.outbox.operations.push(operation),
-            Some(Lone::Emptying(number)) => self.emptyings.push(number),
+            Some(Lone::Emptying(job)) => self.emptyings.push(job),
             Some(Lone::ChangeUsers(change)) => self.outbox.user_changes.push(*change),
+        }
+    }
+
+    /// The part of this state that jobs may read.
+    pub(super) fn view_for_jobs(&self) -> CoreView {
+        CoreView {
+            number: self.number,
+            node: Arc::clone(&self.node),
+            map: self.map.clone(),
+            cluster: self.cluster.clone(),
+            hash_key: self.hash_key,
+            unix_ms: self.now.unix_ms,
+            steady_ns: self.now.steady_ns,
+            precise_us: self.precise_ns() / 1000,
+            round_trip_us: self.round_trip_us,
+            has_notifications: self.collections.events.is_on(),
         }
     }
 

@@ -70,7 +70,7 @@ impl<D: Disk> Shard<D> {
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);
         self.core.node.load_history.sample(self.core.number, now / 1000, &self.core.counts, self.cpu_time);
-        self.expire_surveys();
+        self.core.tracer.expire(self.core.now_us());
         // A process's first view does not describe the cluster yet.
         if self.core.cluster.view.number > 1 && self.execution.is_carried_out() {
             self.core.node.core_has_looked(self.core.number);

@@ -6,6 +6,8 @@ use annulus_net::resp::writer;
 use super::Shard;
 use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
+use super::jobs::io::only_reply;
+use super::routing::traces::RunningTrace;
 use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
 impl<D: Disk> Shard<D> {
@@ -35,36 +37,34 @@ impl<D: Disk> Shard<D> {
         });
     }
 
-    /// Ends the surveys and recordings whose time is over.
-    pub(super) fn expire_surveys(&mut self) {
-        let (core, _, mut way) = self.layers();
-        core.tracer.expire(core.now.steady_ns / 1000);
-        while let Some((to, reply)) = way.routing.next_late_survey(core) {
-            way.reply(core, to, &reply);
-        }
-    }
-
     /// Runs the command of a DYN.TRACE, which the client's core has checked.
     #[cold]
     pub(super) fn run_traced(&mut self, request: &Request<'_>, to: ReplyTo) {
         let origin = serde_json::from_slice(request.args[1]).expect("the client's core has written it");
-        let (args, mut asker) = (&request.args[2..], request.asker);
+        let args = &request.args[2..];
+        let mut asker = request.asker;
         // Attributes belong to whole replies.
         asker.consistency.attributes = false;
         let row = trace::row_of(args).expect("the client's core has found it");
-        let (core, execution, mut way) = self.layers();
-        let key = execution.key(args[row.key_argument().expect("a traced command has a key")], request.partition);
-        let command = Request::on_key(row, (request.protocol, asker), key, args);
-        let Some(number) = way.routing.begin_trace(core, way.links, &command, origin, to) else {
-            return way.fail(core, to, "BUSY too many traces are running: send it again later");
+        let key = args[row.key_argument().expect("a traced command has a key")];
+        let command = Request::on_key(row, (request.protocol, asker), self.execution.key(key, request.partition), args);
+        let Some(mut trace) = RunningTrace::begin(&mut self.core, &mut self.links, &command, origin) else {
+            let (core, _, mut router) = self.layers();
+            return router.fail(core, to, "BUSY too many traces are running: send it again later");
         };
-        let (to, mut reply) = (ReplyTo::Trace { number }, Vec::new());
-        let (commits, readings) = (execution.commits.len() + execution.local.commands, execution.readings.len());
-        if execution.run(core, &command, to, &mut reply) == Reply::Ready {
-            return way.reply(core, to, &reply);
+        let io = self.core.jobs.io();
+        let (sender, replies) = io.channel();
+        let to_trace = ReplyTo::Gather { gather: self.gather_for_job(1, sender), part: 0 };
+        let (core, execution, mut router) = self.layers();
+        let commits = execution.commits.len() + execution.local.commands;
+        let readings = execution.readings.len();
+        router.answer(core, to_trace, |core, out| execution.run(core, &command, to_trace, out));
+        if execution.commits.len() + execution.local.commands > commits {
+            trace.disk_wait = Some(("commit", core.precise_ns() / 1000));
+        } else if execution.readings.len() > readings {
+            trace.disk_wait = Some(("read", core.precise_ns() / 1000));
         }
-        let commit = (execution.commits.len() + execution.local.commands > commits).then_some("commit");
-        let awaited = commit.or((execution.readings.len() > readings).then_some("read"));
-        way.routing.traces.get_mut(number).disk_wait = awaited.map(|awaited| (awaited, core.precise_ns() / 1000));
+        let job = core.jobs.add_command(request.row.name, to, trace.finish(io, only_reply(replies)));
+        core.jobs.start(job);
     }
 }

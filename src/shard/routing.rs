@@ -6,7 +6,7 @@
 //!           ├─ mesh ──────▶ another core of this node
 //!           ├─ peer_parts ▶ cores of other nodes
 //!           ├─ gather, wide, range: scatter-gather, one reply from many parts
-//!           ├─ surveys, traces: reports of all members, for operators
+//!           ├─ listing, scan, flushdb, surveys, traces: jobs, which take several steps (`shard/jobs.rs`)
 //!           ├─ rounds: transactions, atomic or key by key as atomicity decides
 //!           └─ messages: to all subscribers, at the pace that flow_control allows
 //! ```
@@ -24,6 +24,7 @@ pub mod forwarded;
 pub(in crate::shard) mod functions;
 pub mod gather;
 mod interception;
+mod key_query;
 mod labels;
 mod listing;
 mod loading;
@@ -34,15 +35,17 @@ pub mod peer_parts;
 mod permissions;
 mod queued_listings;
 mod range;
+mod range_pages;
 mod referral;
 pub mod remote;
 mod replica;
 pub mod rounds;
-mod script_listing;
+mod scan;
+pub(in crate::shard) mod script_listing;
 mod shedding;
 pub(in crate::shard) mod signal;
 mod surveys;
-mod traces;
+pub(in crate::shard) mod traces;
 mod tracking;
 pub mod wide;
 
@@ -60,17 +63,11 @@ use crate::commands::Args;
 use crate::commands::consistency::ClientOptions;
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
-use flushdb::FlushDb;
 use gather::Gather;
-use listing::Listing;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::MultiStepCommand;
 use rounds::pop::BlockedClients;
-use script_listing::ScriptListings;
-use surveys::PendingSurvey;
-use traces::RunningTrace;
-use wide::Walk;
 
 /// One core's routing state: its queues to other cores, and its multi-part commands in flight.
 pub struct Routing {
@@ -79,14 +76,6 @@ pub struct Routing {
     pub(super) gathers: Slab<Gather>,
     /// The sum of their estimated sizes.
     expected_bytes: usize,
-    /// SCANs over the cluster.
-    walks: Slab<Walk>,
-    listings: Slab<Listing>,
-    surveys: BTreeMap<u32, PendingSurvey>,
-    last_survey: u32,
-    pub(super) traces: Slab<RunningTrace>,
-    /// FLUSHDBs.
-    flushdbs: Slab<FlushDb>,
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
     rounds: Slab<MultiStepCommand>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
@@ -95,9 +84,6 @@ pub struct Routing {
     submitted_bytes: usize,
     /// Before this time the core does not warn again of a transaction that exceeds a limit.
     next_fallback_warning_us: u64,
-    pub(super) script_listings: ScriptListings,
-    /// The CONFIG SETs that wait for the control plane, by the token of their operation.
-    pub(super) config_sets: BTreeMap<u64, Parked>,
     pub(super) blocked: BlockedClients,
     /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
@@ -119,19 +105,11 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             expected_bytes: 0,
-            walks: Slab::default(),
-            listings: Slab::default(),
-            surveys: BTreeMap::new(),
-            last_survey: 0,
-            traces: Slab::default(),
-            flushdbs: Slab::default(),
             rounds: Slab::default(),
             ended_rounds: VecDeque::new(),
             submitted: BTreeMap::new(),
             submitted_bytes: 0,
             next_fallback_warning_us: 0,
-            script_listings: ScriptListings::default(),
-            config_sets: BTreeMap::new(),
             blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),
@@ -218,8 +196,6 @@ impl Routing {
     /// Whether no multi-part command is in flight, for this node's clients or for other nodes.
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
-        let has_ended =
-            self.gathers.is_empty() && self.walks.is_empty() && self.listings.is_empty() && self.flushdbs.is_empty();
-        has_ended && self.surveys.is_empty() && self.traces.is_empty() && self.rounds.is_empty() && self.parts.is_idle()
+        self.gathers.is_empty() && self.rounds.is_empty() && self.parts.is_idle()
     }
 }

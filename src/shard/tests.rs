@@ -19,6 +19,7 @@ mod draft_trees;
 mod endings;
 mod failures;
 mod flow_control;
+mod jobs;
 mod keyspaces;
 mod large;
 mod large_collections;

@@ -11,6 +11,7 @@ use super::execution::escalation::{Escalated, FIRST_TICKET};
 use super::execution::request::ReplyTo;
 use super::execution::transaction::TransactionEvent;
 use super::execution::waiters::Waiter;
+use super::routing::script_listing::list_for_script;
 use super::routing::signal::{Signal, SignalKind};
 use crate::commands::Args;
 
@@ -28,16 +29,9 @@ impl<D: Disk> Shard<D> {
                 self.routing.on_transaction_ended(ticket, ending, timeline);
             }
             TransactionEvent::List { token, database, pattern } => {
-                self.routing.list_for_script(&mut self.core, &mut self.links, token, database, pattern);
+                let job = list_for_script(self.core.jobs.io(), token, database, pattern);
+                self.core.jobs.spawn("script listing", job);
             }
-        }
-    }
-
-    /// Gives the coordinator the listings that have ended.
-    #[inline]
-    pub(super) fn take_script_listings(&mut self) {
-        while let Some((token, keys)) = self.routing.script_listings.ended.pop_front() {
-            self.execution.on_listing(token, keys);
         }
     }
 

@@ -59,7 +59,7 @@ pub(super) fn must_wait_for_acceptors(core: &Core, target: Target<'_>) -> bool {
 /// The options of a round's requests. One that begins with a majority does not wait for it after the cut-off.
 #[inline]
 pub(super) fn round_options(core: &Core, target: Target<'_>) -> RequestOptions {
-    let may_end = core.serves_cut_off(target.policy) && has_majority(core, target);
+    let may_end = core.cluster.serves_cut_off(target.policy) && has_majority(core, target);
     request_options(core, target).with_if(RequestOptions::ENDS_WHEN_CUT_OFF, may_end)
 }
 

@@ -532,7 +532,7 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 #[inline(always)]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
     let (view, quorum) = (&core.cluster.view, quorum(core, target.asker, target.policy));
-    if !core.serves_cut_off(target.policy) {
+    if !core.cluster.serves_cut_off(target.policy) {
         return quorum;
     }
     core.suspects.shrink(&*view.routes, view.own, &target.key, quorum, request_options(core, target))

@@ -51,12 +51,12 @@ pub enum ReplyTo {
         /// The token that the core sent with the request.
         token: u64,
     },
-    /// A cluster-wide SCAN that this core coordinates.
+    /// Unused; it stays for released programs. A job gets its replies through a gather.
     Walk {
         /// Index of the walk.
         walk: u32,
     },
-    /// A FLUSHDB that this core coordinates.
+    /// Unused; it stays for released programs. A job gets its replies through a gather.
     Emptying {
         /// Index of the FLUSHDB.
         emptying: u32,
@@ -73,19 +73,19 @@ pub enum ReplyTo {
     },
     /// Nowhere: no reply is wanted.
     Nobody,
-    /// A report for a survey of this core.
+    /// Unused; it stays for released programs. A job gets its replies through a gather.
     Survey {
         /// Index of the survey.
         survey: u32,
         /// The part.
         part: u32,
     },
-    /// The trace of a command that runs on this core.
+    /// Unused; it stays for released programs. A job gets its replies through a gather.
     Trace {
         /// Index of the trace.
         number: u32,
     },
-    /// A listing of several replicas that this core coordinates.
+    /// Unused; it stays for released programs. A job gets its replies through a gather.
     Listing {
         /// Index of the listing.
         number: u32,

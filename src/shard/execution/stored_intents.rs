@@ -137,7 +137,8 @@ fn may_be_stale(core: &Core, consistency: Consistency, key: &Key<'_>) -> bool {
     let policy = core.cluster.keyspaces.policy(key.bytes);
     let quorum = core.quorum(consistency, policy);
     let majority = quorum.n - quorum.n / 2;
-    quorum.pr < majority && (quorum.r < majority || core.serves_cut_off(policy) && consistency.said(Count::R).is_none())
+    quorum.pr < majority
+        && (quorum.r < majority || core.cluster.serves_cut_off(policy) && consistency.said(Count::R).is_none())
 }
 
 impl<D: Disk> Execution<D> {

@@ -17,7 +17,11 @@ const LOG_EVERY_US: u64 = 10_000_000;
 /// Under `when-cut-off serve`, the counts that the client has not set may shrink.
 #[inline]
 pub(super) fn request_options(core: &Core, target: Target<'_>) -> RequestOptions {
-    if core.serves_cut_off(target.policy) { target.asker.consistency.shrinkable() } else { RequestOptions::default() }
+    if core.cluster.serves_cut_off(target.policy) {
+        target.asker.consistency.shrinkable()
+    } else {
+        RequestOptions::default()
+    }
 }
 
 /// Whether a command that only reads may use a sloppy quorum. The input of another command may not, because that command

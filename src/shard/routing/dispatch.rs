@@ -32,6 +32,7 @@ use crate::shard::execution::Execution;
 use crate::shard::execution::request::{Reply, ReplyBytes, ReplyTo, Request};
 use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
+use crate::shard::jobs::JobResult;
 use crate::shard::links::Links;
 use crate::shard::reservations::REPLY_COPIES;
 
@@ -171,7 +172,7 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Route::Session => self.answer(row, args),
             Route::Gather(kind) => self.route_keys(row, kind, args),
-            Route::EveryCore(_) if row.command() == Some(Command::FlushDb) => self.empty_database(args),
+            Route::EveryCore(_) if row.command() == Some(Command::FlushDb) => self.route_flushdb(args),
             Route::EveryCore(kind) => {
                 self.count_keys(row, args);
                 if self.core.cluster.is_standalone() {
@@ -602,6 +603,19 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.core.outbox.operations.push(operation);
         }
         self.requester.run_alone(Lone::Operation(operation));
+        self.core.begin(self.requester.begin_alone());
+    }
+
+    /// Answers the command with the result of a job.
+    pub(super) fn spawn(&mut self, name: &'static str, job: impl Future<Output = JobResult> + 'static) {
+        let id = self.core.jobs.add_command(name, self.requester.reserve(), job);
+        self.core.jobs.start(id);
+    }
+
+    /// As [`Dispatch::spawn`], but the job begins after the client's earlier replies, and its later commands wait.
+    pub(super) fn spawn_alone(&mut self, name: &'static str, job: impl Future<Output = JobResult> + 'static) {
+        let id = self.core.jobs.add_command(name, self.requester.reserve(), job);
+        self.requester.run_alone(Lone::Emptying(id));
         self.core.begin(self.requester.begin_alone());
     }
 

@@ -15,210 +15,146 @@
 //! Invariant: no other command of the client runs concurrently, so its earlier writes are deleted and its later ones
 //! are not.
 
-use std::sync::Arc;
-
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_net::resp::reader::{array_items, read_bulk};
-use annulus_net::resp::{Protocol, writer};
+use annulus_net::resp::writer;
 use annulus_object::Database;
 
-use super::Routing;
 use super::dispatch::Dispatch;
-use super::gather::Gather;
-use super::wide::Walk;
+use super::key_query::{KeyList, Query, Step, StepResult};
+use super::{gather, scan};
 use crate::commands::Args;
-use crate::commands::consistency::ClientOptions;
 use crate::commands::events::OF_FLUSHDB;
 use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
-use crate::commands::table::{self, Gather as GatherKind, Row};
+use crate::commands::table::Gather as GatherKind;
 use crate::limits;
-use crate::node::shared::admin_request::{AdminMode, AdminRequest, NotDone, Operation};
-use crate::node::slot;
-use crate::node::view::coverage::{Coverage, CursorForm, Position};
-use crate::shard::core::{Core, Lone};
-use crate::shard::execution::request::{ReplyTo, Request};
-use crate::shard::links::Links;
+use crate::node::shared::admin_request::{AdminMode, AdminRequest};
+use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Position};
+use crate::shard::execution::scan::UNPURGED;
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::{CoreView, ErrorReply, Io, Part};
 
-/// How often the deletes of one step are repeated while they end in doubt.
+#[doc(hidden)]
+pub use crate::compat::in_flushdb::*;
+
+/// How often the deletes of one walk are repeated while they end in doubt.
 const REPEATS_MAX: u8 = 3;
 
-/// A FLUSHDB in progress.
-pub struct FlushDb {
-    to: ReplyTo,
-    protocol: Protocol,
-    asker: ClientOptions,
-    database: Database,
-    step: FlushDbStep,
-    /// The position in each partition's preference list of the replica whose keys it walks.
-    replica: usize,
-    /// Those replicas, and the number of the view that they were taken from.
-    coverage: Option<(u64, Arc<Coverage>)>,
-    /// The last SCAN reply. `repeats` counts the retries of its deletes.
-    found: Arc<[u8]>,
-    repeats: u8,
-}
-
-/// The result that a FLUSHDB waits for.
-#[derive(Clone, Copy)]
-enum FlushDbStep {
-    /// Earlier replies of its client.
-    Begins,
-    /// Whether the fast path has deleted everything.
-    AtOnce,
-    /// The next keys.
-    Finds,
-    /// The deletes of those keys. The walk continues from this position; `None` at the end.
-    Deletes(Option<Position>),
-}
-
-/// The destination and the reply of a FLUSHDB that has ended.
-type Ended = (ReplyTo, Vec<u8>);
-
-const TOO_FEW_OWNERS: &[u8] =
-    b"-NOQUORUM too few replicas of a partition answer; some keys may have been deleted: send it again\r\n";
-
-fn row(name: &[u8]) -> &'static Row {
-    table::lookup(name).expect("it has a row")
-}
+const TOO_FEW_OWNERS: &str =
+    "NOQUORUM too few replicas of a partition answer; some keys may have been deleted: send it again";
 
 impl<D: Disk> Dispatch<'_, D> {
     /// FLUSHDB.
-    pub(super) fn empty_database(&mut self, args: Args<'_>) {
+    pub(super) fn route_flushdb(&mut self, args: Args<'_>) {
         if !may_flush_with(&args[1..]) {
             return self.reply(syntax_error);
         }
-        let to = self.requester.reserve();
-        let client = &self.requester.client;
-        let (protocol, mut asker) = client.reply_as();
-        asker.consistency.attributes = false;
-        let (database, step, found) = (client.database, FlushDbStep::Begins, Arc::default());
-        let flushdb = FlushDb { to, protocol, asker, database, step, replica: 0, coverage: None, found, repeats: 0 };
-        let number = self.routing.flushdbs.insert(flushdb);
-        self.requester.run_alone(Lone::Emptying(number));
-        self.core.begin(self.requester.begin_alone());
+        let mut query = self.query(None);
+        query.options.consistency.attributes = false;
+        self.spawn_alone("flushdb", flushdb(self.core.jobs.io(), query));
     }
 }
 
-impl Routing {
-    /// Advances a FLUSHDB with the result of its current step. If it has ended, returns its destination and reply.
-    pub(in crate::shard) fn on_flushdb_answer(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        number: u32,
-        reply: &[u8],
-    ) -> Option<Ended> {
-        let flushdb = self.flushdbs.get_mut(number);
-        let FlushDb { database, step, .. } = *flushdb;
-        if reply.starts_with(b"-INDOUBT ") && matches!(step, FlushDbStep::Deletes(_)) && flushdb.repeats < REPEATS_MAX {
-            flushdb.repeats += 1;
-            return self.delete_found(core, links, number);
-        }
-        if reply.first() == Some(&b'-') {
-            return Some(self.end_flushdb(number, reply));
-        }
-        match step {
-            FlushDbStep::Begins if database == Database::ZERO => self.empty_at_once(core, number),
-            FlushDbStep::AtOnce if reply == b":0\r\n" || reply == writer::OK => {
-                Some(self.end_flushdb(number, writer::OK))
-            }
-            FlushDbStep::Begins | FlushDbStep::AtOnce => self.find_next(core, links, number, Position::at(0)),
-            FlushDbStep::Finds => {
-                (flushdb.found, flushdb.repeats) = (reply.into(), 0);
-                self.delete_found(core, links, number)
-            }
-            FlushDbStep::Deletes(Some(next)) => self.find_next(core, links, number, next),
-            FlushDbStep::Deletes(None) => {
-                (flushdb.replica, flushdb.coverage) = (flushdb.replica + 1, None);
-                match flushdb.replica < core.cluster.view.copies && !core.cluster.is_standalone() {
-                    true => self.find_next(core, links, number, Position::at(0)),
-                    false => Some(self.end_flushdb(number, writer::OK)),
-                }
-            }
+async fn flushdb(io: Io, query: Query) -> JobResult {
+    if query.database == Database::ZERO && flush_if_only_database(&io, &query).await? {
+        return Ok(writer::OK.to_vec());
+    }
+    for replica in 0.. {
+        flush_replica(&io, &query, replica).await?;
+        let cluster = &io.view().cluster;
+        if cluster.is_standalone() || replica + 1 >= cluster.view.copies {
+            break;
         }
     }
+    Ok(writer::OK.to_vec())
+}
 
-    fn end_flushdb(&mut self, number: u32, reply: &[u8]) -> Ended {
-        (self.flushdbs.remove(number).to, reply.to_vec())
-    }
+/// Deletes everything if no other database has keys. Returns whether it did.
+async fn flush_if_only_database(io: &Io, query: &Query) -> Result<bool, ErrorReply> {
+    let core = io.view();
+    let reply = if core.cluster.is_standalone() {
+        core.node.transaction_gate.close(core.map.cores().into());
+        let parts = Part::for_all_cores(&core, &query.request(0, &[b"FLUSHDB"]));
+        gather::combine_writes(GatherKind::Sum, io.send_all(parts).await)
+    } else {
+        io.operate(AdminRequest { changes: Vec::new(), manner: AdminMode::FlushAlone }).await.into_vec()
+    };
+    ErrorReply::check(&reply)?;
+    // Any other number says that there are keys in other databases.
+    Ok(reply == b":0\r\n" || reply == writer::OK)
+}
 
-    /// Tries the fast path: deletes everything if no other database has keys. The result is 0 or OK on success, and
-    /// otherwise another number.
-    fn empty_at_once(&mut self, core: &mut Core, number: u32) -> Option<Ended> {
-        let flushdb = self.flushdbs.get_mut(number);
-        flushdb.step = FlushDbStep::AtOnce;
-        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
-        let to = ReplyTo::Emptying { emptying: number };
-        if core.cluster.is_standalone() {
-            let cores = core.map.cores();
-            core.node.transaction_gate.close(cores.into());
-            let parts = (usize::from(cores), true);
-            let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), parts, 0));
-            let request = Request::new(row(b"flushdb"), (protocol, asker), database, 0, &[b"FLUSHDB"]);
-            for other in 0..cores {
-                self.run_on(core, other, &request, ReplyTo::Gather { gather, part: other.into() });
-            }
-            return None;
+/// Deletes the keys that the replicas at one position of the preference lists have.
+async fn flush_replica(io: &Io, query: &Query, replica: usize) -> Result<(), ErrorReply> {
+    let mut view_number = io.view().cluster.view.number;
+    let mut coverage = coverage_of(&io.view(), replica)?;
+    let mut from = Position::at(0);
+    loop {
+        let (keys, cursor) = find_keys(io, query, &coverage, from).await?;
+        delete(io, query, &keys).await?;
+        if cursor == 0 {
+            return Ok(());
         }
-        if !self.may_operate() {
-            return Some(self.end_flushdb(number, format!("-{}\r\n", NotDone::Busy).as_bytes()));
+        let core = io.view();
+        from = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client).expect("a walk has made it");
+        if view_number != core.cluster.view.number {
+            view_number = core.cluster.view.number;
+            coverage = coverage_of(&core, replica)?;
         }
-        let token = self.begin_operation(to, protocol);
-        core.outbox
-            .operations
-            .push(Operation { token, wish: AdminRequest { changes: Vec::new(), manner: AdminMode::FlushAlone } });
-        None
     }
+}
 
-    /// Scans for keys from a position on.
-    fn find_next(&mut self, core: &mut Core, links: &mut Links, number: u32, from: Position) -> Option<Ended> {
-        let flushdb = self.flushdbs.get_mut(number);
-        flushdb.step = FlushDbStep::Finds;
-        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
-        let view = &core.cluster.view;
-        if flushdb.coverage.as_ref().is_none_or(|(number, _)| *number != view.number) {
-            // With a majority of the replicas, the walks meet every acknowledged write.
-            let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
-            let coverage = Coverage::of_replica(view, &core.map, flushdb.replica, missing_max);
-            flushdb.coverage = coverage.map(|coverage| (view.number, Arc::new(coverage)));
-        }
-        let Some((_, coverage)) = flushdb.coverage.clone() else {
-            return Some(self.end_flushdb(number, TOO_FEW_OWNERS));
-        };
-        let to = ReplyTo::Emptying { emptying: number };
-        let range = (from, None, limits::SCAN_STEP_KEYS_MAX);
-        let walk = Walk::new(row(b"scan"), range, coverage, to, (protocol, asker), database).with_expired_keys(core);
-        self.begin_walk(core, links, walk)
-    }
+fn coverage_of(core: &CoreView, replica: usize) -> Result<Coverage, ErrorReply> {
+    let view = &core.cluster.view;
+    // With a majority of the replicas, the walks meet every acknowledged write.
+    let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
+    Coverage::of_replica(view, &core.map, replica, missing_max).ok_or_else(|| ErrorReply::new(TOO_FEW_OWNERS))
+}
 
-    /// Deletes the keys of the last SCAN reply.
-    fn delete_found(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<Ended> {
-        let flushdb = self.flushdbs.get_mut(number);
-        let found = Arc::clone(&flushdb.found);
-        let mut parts = array_items(&found).into_iter().flatten();
-        let cursor = parts.next().and_then(read_bulk).and_then(|cursor| str::from_utf8(cursor).ok()?.parse().ok());
-        let cursor: u64 = cursor.expect("a walk ends with a cursor");
-        let keys: Vec<&[u8]> = parts.next().and_then(array_items).into_iter().flatten().filter_map(read_bulk).collect();
-        let next = (cursor != 0).then(|| {
-            let position = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client);
-            position.expect("a walk goes on at a partition that there is")
-        });
-        flushdb.step = FlushDbStep::Deletes(next);
-        let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
-        if keys.is_empty() {
-            return self.on_flushdb_answer(core, links, number, b":0\r\n");
-        }
-        let to = ReplyTo::Emptying { emptying: number };
-        let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), (keys.len(), true), 0));
-        for (part, key) in (0..).zip(keys) {
-            let name = database.name(key);
-            let partition = slot::partition(slot::of_key(key), core.map.partitions());
-            let args: [&[u8]; 3] = [b"DEL", &name, OF_FLUSHDB];
-            let args = &args[..if core.collections.events.is_on() { 3 } else { 2 }];
-            let request = Request::new(row(b"del"), (protocol, asker), database, partition, args);
-            self.run_on(core, core.map.core_of(partition), &request, ReplyTo::Gather { gather, part });
-        }
-        None
+/// The next keys from a position on, and the cursor behind them.
+async fn find_keys(io: &Io, query: &Query, coverage: &Coverage, from: Position) -> Result<(KeyList, u64), ErrorReply> {
+    let mut query = query.clone();
+    let cluster = &io.view().cluster;
+    // Other nodes judge expiry by their own clocks, so they list expired keys too.
+    if !cluster.is_standalone() && cluster.view.routes.supports(Feature::ExpiredKeyScans) {
+        query.of_type = Some(UNPURGED);
     }
+    let list_step = async |peer, step: Step| {
+        let reply = io.send(query.step_part(&io.view(), peer, step)).await;
+        ErrorReply::check(&reply)?;
+        let reply = step.read_reply(&io.view(), peer, &reply);
+        let is_complete = reply.reached == Position::at(step.end);
+        Ok(StepResult {
+            keys: KeyList::of_step(&reply),
+            reached: reply.reached,
+            is_complete,
+            has_failed_replica: false,
+        })
+    };
+    scan::walk(BaseScan::new(from, None, limits::SCAN_STEP_KEYS_MAX), coverage, list_step).await
+}
+
+/// Deletes keys, and repeats that while it ends in doubt.
+async fn delete(io: &Io, query: &Query, keys: &KeyList) -> Result<(), ErrorReply> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut repeats = 0;
+    loop {
+        let parts = keys.iter().map(|key| delete_part(&io.view(), query, key)).collect();
+        let reply = gather::combine_writes(GatherKind::Sum, io.send_all(parts).await);
+        if !reply.starts_with(b"-INDOUBT ") || repeats == REPEATS_MAX {
+            return ErrorReply::check(&reply);
+        }
+        repeats += 1;
+    }
+}
+
+fn delete_part(core: &CoreView, query: &Query, key: &[u8]) -> Part {
+    let name = query.database.name(key);
+    let partition = core.partition_of(key);
+    let args: &[&[u8]] = if core.has_notifications { &[b"DEL", &name, OF_FLUSHDB] } else { &[b"DEL", &name] };
+    Part::local(core.map.core_of(partition), &query.request(partition, args))
 }

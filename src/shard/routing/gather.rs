@@ -180,6 +180,26 @@ impl Gather {
     }
 }
 
+/// Combines the replies of parts that have written nothing.
+pub(super) fn combine_reads(kind: Kind, replies: Vec<ReplyBytes>) -> Vec<u8> {
+    combine(kind, replies, false)
+}
+
+/// Combines the replies of parts that write. If only some of them were refused, the command is in doubt.
+pub(super) fn combine_writes(kind: Kind, replies: Vec<ReplyBytes>) -> Vec<u8> {
+    combine(kind, replies, true)
+}
+
+fn combine(kind: Kind, replies: Vec<ReplyBytes>, writes: bool) -> Vec<u8> {
+    let mut gather = Gather::new(kind, (ReplyTo::Nobody, Protocol::Resp2), (replies.len(), writes), 0);
+    for (part, reply) in (0..).zip(replies) {
+        gather.fill(part, &reply);
+    }
+    let mut out = Vec::new();
+    gather.finish(&mut out);
+    out
+}
+
 /// Writes the first `count` keys of sorted arrays.
 pub(super) fn write_sorted<'a>(
     parts: impl Iterator<Item = &'a [u8]>,

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a disputed key is listed only if such a read has found it, and left out only if one has found it absent.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::{NodeId, PartitionId};
@@ -14,53 +14,27 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::keyed_hash;
 use annulus_net::resp::reader::{array_items, read_bulk};
-use annulus_net::resp::{Protocol, writer};
-use annulus_object::Database;
 use annulus_object::keyspace::Policy;
 
-use super::Routing;
 use super::dispatch::key_bytes_max;
-use super::gather::Gather;
-use super::mesh::RequestFlags;
-use super::peer_parts::BUSY;
-use super::range::RangePages;
-use super::remote::{self, Expected};
-use crate::commands::consistency::{ClientOptions, Count};
+use super::key_query::{KeyList, Query, Step, StepResult};
+use super::range_pages::RangePages;
+use crate::commands::consistency::Count;
 use crate::commands::glob;
 use crate::commands::range::ALLOWS_PARTIAL;
-use crate::commands::table::{self, Gather as GatherKind};
-use crate::node::slot;
 use crate::node::view::cluster_view::ClusterView;
-use crate::node::view::coverage::{self, CursorForm, PartitionSet, Position};
+use crate::node::view::coverage::{self, PartitionSet, Position};
 use crate::peers::core_inbox::PeerCore;
-use crate::shard::core::Core;
-use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
-use crate::shard::links::Links;
+use crate::shard::execution::request::ReplyBytes;
+use crate::shard::expected_reply::Expected;
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::{CoreView, ErrorReply, Io, Part};
 
 /// So many disputed keys are read at a time.
 const READS_MAX: usize = 256;
 
-/// The keys that a client asks for.
-#[derive(Clone)]
-pub(super) struct Query {
-    pub(super) protocol: Protocol,
-    pub(super) asker: ClientOptions,
-    pub(super) database: Database,
-    pub(super) pattern: Option<Vec<u8>>,
-    pub(super) of_type: Option<&'static str>,
-}
-
-/// A step of SCAN looks at about `count` keys before the partition `end`.
-#[derive(Clone, Copy)]
-pub(super) struct Step {
-    pub(super) from: Position,
-    pub(super) end: u32,
-    pub(super) count: usize,
-}
-
 /// The keys that a listing covers in its partitions.
-#[derive(Clone)]
-pub(super) enum Span {
+enum Span {
     /// KEYS.
     All,
     Step(Step),
@@ -71,7 +45,6 @@ pub(super) enum Span {
 type Round = BTreeMap<PeerCore, Vec<PartitionId>>;
 
 pub(super) struct Listing {
-    to: ReplyTo,
     query: Query,
     span: Span,
     view: Arc<ClusterView>,
@@ -81,36 +54,96 @@ pub(super) struct Listing {
     does_with_any: bool,
     /// The complete replicas of some partition are no quorum, so a range asks the partial ones too.
     asks_partial: bool,
-    /// The first is in flight. KEYS has one for each replica of a partition, so that no link carries several long replies.
+    /// The rounds to come. KEYS has one for each replica of a partition, so that no link carries several long replies.
     rounds: VecDeque<Round>,
     /// The replicas that have answered for each partition, their replies, and the first error of another.
     answered: BTreeMap<PartitionId, Vec<NodeId>>,
     replies: Vec<(NodeId, ReplyBytes)>,
-    error: Option<ReplyBytes>,
+    error: Option<ErrorReply>,
     /// The least and the greatest position that a replica has reached in a step.
     reached: Option<(Position, Position)>,
-    /// The reads of the first ones are in flight after the last round.
     disputed: VecDeque<Vec<u8>>,
     /// A read from all replicas has failed, so the further ones have the client's quorum.
     has_failed_read: bool,
-    /// RESP bulk strings.
-    found: Vec<u8>,
-    found_count: usize,
-}
-
-/// The encoding of the cursors that a core takes and returns.
-pub(super) fn form_for(core: &Core, peer: PeerCore) -> CursorForm {
-    if peer.node == core.cluster.view.own { CursorForm::Client } else { CursorForm::Peer }
-}
-
-fn partition_of(core: &Core, key: &[u8]) -> PartitionId {
-    slot::partition(slot::of_key(key), core.map.partitions())
+    found: KeyList,
 }
 
 impl Listing {
-    /// Lists some partitions, in ascending order. Those of a step have the same replicas. The error is the reply.
-    pub(super) fn new(
-        core: &Core,
+    /// KEYS on some partitions, in ascending order. The error is the reply.
+    pub(super) fn of_all_keys(
+        core: &CoreView,
+        query: Query,
+        partitions: impl IntoIterator<Item = PartitionId>,
+    ) -> Result<Self, String> {
+        Self::new(core, query, Span::All, partitions.into_iter())
+    }
+
+    /// DYN.RANGE on some partitions, in ascending order. The error is the reply.
+    pub(super) fn of_range(
+        core: &CoreView,
+        query: Query,
+        pages: RangePages,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> Result<Self, String> {
+        Self::new(core, query, Span::Range(pages), partitions)
+    }
+
+    /// One step of SCAN, which ends early where the replicas change. The error is the reply.
+    pub(super) fn of_step(core: &CoreView, query: Query, step: Step) -> Result<Self, String> {
+        let replicas =
+            |partition| BTreeSet::from_iter(coverage::replica_cores(&core.cluster.view, &core.map, partition));
+        let first = u16::try_from(step.from.partition).expect("at most 16384 partitions");
+        let end = (first + 1..).find(|next| u32::from(*next) == step.end || replicas(*next) != replicas(first));
+        let end = end.expect("a step ends behind its first partition");
+        Self::new(core, query, Span::Step(Step { end: end.into(), ..step }), first..end)
+    }
+
+    /// Runs KEYS or DYN.RANGE, and returns the client's reply.
+    pub(super) async fn reply(mut self, io: Io) -> JobResult {
+        self.list_page(&io).await?;
+        while self.plan_next_page(&io.view())? {
+            self.list_page(&io).await?;
+        }
+        let mut reply = Vec::new();
+        self.found.write(&mut reply);
+        Ok(if let Span::Range(pages) = &self.span { pages.reply(&reply) } else { reply })
+    }
+
+    /// Runs a step of SCAN. The next step begins where the slowest replica has stopped.
+    pub(super) async fn run_step(mut self, io: &Io) -> Result<StepResult, ErrorReply> {
+        self.list_page(io).await?;
+        let (Span::Step(step), Some((least, most))) = (self.span, self.reached) else {
+            unreachable!("a replica has answered the step")
+        };
+        let reached = if mutated(Mutation::ScanFollowsFarthestReplica) { most } else { least };
+        let is_complete = reached == Position::at(step.end);
+        Ok(StepResult { keys: self.found, reached, is_complete, has_failed_replica: self.error.is_some() })
+    }
+
+    /// Asks the replicas for their keys, merges the lists, and reads the disputed keys.
+    async fn list_page(&mut self, io: &Io) -> Result<(), ErrorReply> {
+        while let Some(round) = self.rounds.pop_front() {
+            let parts = round.iter().map(|(peer, partitions)| self.list_part(&io.view(), *peer, partitions));
+            let replies = io.send_all(parts.collect()).await;
+            self.take_lists(&io.view(), round, replies);
+        }
+        let core = io.view();
+        if let Some(error) = &self.error
+            && !self.answered.iter().all(|(partition, nodes)| self.is_quorum(&core, *partition, nodes))
+        {
+            return Err(error.clone());
+        }
+        self.merge(&core);
+        while !self.disputed.is_empty() {
+            let parts = self.disputed.iter().take(READS_MAX).map(|key| self.type_part(&io.view(), key));
+            let replies = io.send_all(parts.collect()).await;
+            self.take_types(&replies)?;
+        }
+        Ok(())
+    }
+
+    fn new(
+        core: &CoreView,
         query: Query,
         span: Span,
         partitions: impl Iterator<Item = PartitionId>,
@@ -125,7 +158,6 @@ impl Listing {
         let mut listing = Self {
             does_with_any: policy.serves_cut_off.unwrap_or(core.cluster.is_cut_off),
             asks_partial: false,
-            to: ReplyTo::Nobody,
             query,
             span,
             view: Arc::clone(&core.cluster.view),
@@ -137,14 +169,13 @@ impl Listing {
             reached: None,
             disputed: VecDeque::new(),
             has_failed_read: false,
-            found: Vec::new(),
-            found_count: 0,
+            found: KeyList::default(),
         };
         listing.plan_rounds(core, partitions)?;
         Ok(listing)
     }
 
-    fn plan_rounds(&mut self, core: &Core, partitions: impl Iterator<Item = PartitionId>) -> Result<(), String> {
+    fn plan_rounds(&mut self, core: &CoreView, partitions: impl Iterator<Item = PartitionId>) -> Result<(), String> {
         for partition in partitions {
             let mut replicas: Vec<_> = coverage::replica_cores(&self.view, &core.map, partition).collect();
             let mut nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
@@ -173,9 +204,9 @@ impl Listing {
     }
 
     /// Whether these replicas may answer for a partition. As for GET, R may be a sloppy quorum, and PR may not.
-    fn is_quorum(&self, core: &Core, partition: PartitionId, nodes: &[NodeId]) -> bool {
+    fn is_quorum(&self, core: &CoreView, partition: PartitionId, nodes: &[NodeId]) -> bool {
         let view = &self.view;
-        let quorum = core.quorum(self.query.asker.consistency, &self.policy);
+        let quorum = core.cluster.quorum(self.query.options.consistency, &self.policy);
         let is_complete = |node: &NodeId| view.routes.is_complete_replica(partition, *node);
         let complete = nodes.iter().copied().filter(is_complete);
         let current = complete.clone().filter(|node| !view.health.is_behind(*node)).count();
@@ -187,27 +218,34 @@ impl Listing {
         !nodes.is_empty() && current >= quorum.pr.into() && (has_r || has_all || self.does_with_any)
     }
 
-    fn add(&mut self, key: &[u8]) {
-        writer::bulk(&mut self.found, key);
-        self.found_count += 1;
+    /// The command with which a replica lists its keys of some partitions.
+    fn list_part(&self, core: &CoreView, peer: PeerCore, partitions: &[PartitionId]) -> Part {
+        let mut args: Vec<&[u8]> = match &self.span {
+            Span::All => vec![b"KEYS", self.query.pattern.as_deref().unwrap_or(b"*")],
+            Span::Range(pages) => pages.arguments(),
+            Span::Step(step) => return self.query.step_part(core, peer, *step),
+        };
+        let partitions = PartitionSet::encode(partitions.iter().copied());
+        args.push(&partitions);
+        let flag = if self.asks_partial { ALLOWS_PARTIAL } else { 0 };
+        Part::at(core, peer, &self.query.request(flag, &args), Expected::Keys)
     }
 
-    fn take_lists(&mut self, core: &Core, round: Round, replies: Vec<ReplyBytes>) {
+    fn take_lists(&mut self, core: &CoreView, round: Round, replies: Vec<ReplyBytes>) {
         for ((peer, partitions), reply) in round.into_iter().zip(replies) {
-            if reply.starts_with(b"-") {
+            if let Err(error) = ErrorReply::check(&reply) {
                 // A silent node is waited for only once.
                 self.rounds.iter_mut().for_each(|later| later.retain(|other, _| other.node != peer.node));
                 self.rounds.retain(|later| !later.is_empty());
                 // A replica that is busy or builds its index is not cut off.
                 self.does_with_any &= reply.starts_with(b"-NOQUORUM ");
-                self.error.get_or_insert(reply);
+                self.error.get_or_insert(error);
                 continue;
             }
             match &mut self.span {
                 Span::All => {}
-                Span::Step(Step { from, end, .. }) => {
-                    let step = remote::read_step(&reply, *from, *end, form_for(core, peer));
-                    let at = step.expect("it was checked").reached;
+                Span::Step(step) => {
+                    let at = step.read_reply(core, peer, &reply).reached;
                     self.reached = Some(self.reached.map_or((at, at), |(least, most)| (least.min(at), most.max(at))));
                 }
                 Span::Range(pages) => pages.on_reply(&reply),
@@ -218,7 +256,7 @@ impl Listing {
     }
 
     /// Sorts the listed keys into those on which the replicas agree, and the disputed ones.
-    fn merge(&mut self, core: &Core) {
+    fn merge(&mut self, core: &CoreView) {
         let replies = std::mem::take(&mut self.replies);
         let mut keys = Vec::new();
         for (node, reply) in &replies {
@@ -234,10 +272,11 @@ impl Listing {
             wanted = pages.select(&mut keys);
         }
         for same in keys.chunk_by(|one, other| one.0 == other.0) {
-            if self.found_count >= wanted {
+            if self.found.len() >= wanted {
                 break;
             }
-            let (key, partition) = (same[0].0, partition_of(core, same[0].0));
+            let key = same[0].0;
+            let partition = core.partition_of(key);
             // Beside a majority, a replica that bootstraps disputes nothing.
             let is_agreed = |nodes: &[NodeId]| {
                 let has_majority = 2 * same.len() > self.view.copies;
@@ -255,23 +294,40 @@ impl Listing {
                 // Only a faulty node lists it, and it cannot be read.
                 Some(_) if key.len() > key_bytes_max(self.query.database.stores_plainly(key)) => {}
                 Some(_) if same.windows(2).any(|pair| pair[0] == pair[1]) => self.disputed.push_back(key.to_vec()),
-                Some(nodes) if is_agreed(nodes) || mutated(Mutation::ListingKeepsDisputedKeys) => self.add(key),
+                Some(nodes) if is_agreed(nodes) || mutated(Mutation::ListingKeepsDisputedKeys) => self.found.push(key),
                 Some(_) if mutated(Mutation::ListingDropsDisputedKeys) => {}
                 Some(_) => self.disputed.push_back(key.to_vec()),
             }
         }
     }
 
-    /// Takes the replies to TYPE. The error is the reply.
-    fn take_types(&mut self, replies: &[ReplyBytes]) -> Result<(), Vec<u8>> {
+    /// The read that decides whether a disputed key exists.
+    fn type_part(&self, core: &CoreView, key: &[u8]) -> Part {
+        let partition = core.partition_of(key);
+        let name = self.query.database.name(key);
+        let args: [&[u8]; 2] = [b"TYPE", &name];
+        let mut request = self.query.request(partition, &args);
+        let consistency = &mut request.asker.consistency;
+        consistency.attributes = false;
+        if !self.has_failed_read {
+            let nodes = &self.answered[&partition];
+            let complete = nodes.iter().filter(|node| self.view.routes.is_complete_replica(partition, **node));
+            consistency.set(Count::R, nodes.len().try_into().expect("replicas are few"));
+            consistency.set(Count::Pr, complete.count().try_into().expect("replicas are few"));
+        }
+        Part::local(core.map.core_of(partition), &request)
+    }
+
+    /// Takes the replies to TYPE.
+    fn take_types(&mut self, replies: &[ReplyBytes]) -> Result<(), ErrorReply> {
         let is_last_attempt = self.has_failed_read;
         for reply in replies {
             let key = self.disputed.pop_front().expect("each read is of a disputed key");
             match reply.strip_prefix(b"+").map(<[u8]>::trim_ascii_end) {
                 Some(b"none") => {}
                 Some(found) if self.query.of_type.is_some_and(|wanted| wanted.as_bytes() != found) => {}
-                Some(_) => self.add(&key),
-                None if is_last_attempt => return Err(reply.to_vec()),
+                Some(_) => self.found.push(&key),
+                None if is_last_attempt => return ErrorReply::check(reply),
                 None => {
                     self.has_failed_read = true;
                     self.disputed.push_back(key);
@@ -282,188 +338,14 @@ impl Listing {
     }
 
     /// Plans a further page if a range has too few keys, because some of them were deleted. Returns whether it did.
-    fn plan_next_page(&mut self, core: &Core) -> Result<bool, String> {
+    fn plan_next_page(&mut self, core: &CoreView) -> Result<bool, String> {
         let Span::Range(pages) = &mut self.span else { return Ok(false) };
-        if !pages.advance(self.found_count)? {
+        if !pages.advance(self.found.len())? {
             return Ok(false);
         }
         self.view = Arc::clone(&core.cluster.view);
         self.error = None;
         let partitions = std::mem::take(&mut self.answered).into_keys();
         self.plan_rounds(core, partitions).map(|()| true)
-    }
-
-    /// The reply, as one replica would send it to another node.
-    fn reply(&self) -> Vec<u8> {
-        let mut reply = Vec::with_capacity(self.found.len() + 64);
-        if let (Span::Step(step), Some((least, most))) = (&self.span, self.reached) {
-            let next = if mutated(Mutation::ScanFollowsFarthestReplica) { most } else { least };
-            let cursor = if next == Position::at(step.end) { 0 } else { next.cursor(CursorForm::Peer) };
-            writer::array_header(&mut reply, 2);
-            writer::bulk(&mut reply, cursor.to_string().as_bytes());
-        }
-        writer::array_header(&mut reply, self.found_count);
-        reply.extend_from_slice(&self.found);
-        match &self.span {
-            Span::Range(pages) => pages.reply(&reply),
-            Span::All | Span::Step(_) => reply,
-        }
-    }
-}
-
-impl Routing {
-    /// Begins an admitted listing of at least one partition.
-    pub(super) fn begin_listing(&mut self, core: &mut Core, links: &mut Links, listing: Listing, to: ReplyTo) {
-        let number = self.listings.insert(Listing { to, ..listing });
-        self.ask_replicas(core, links, number);
-    }
-
-    /// Refuses a listing whose first round has no room.
-    pub(super) fn admit(&self, listing: Listing) -> Result<Listing, String> {
-        if self.parts.has_room(listing.rounds[0].len()) { Ok(listing) } else { Err(BUSY.to_owned()) }
-    }
-
-    /// Takes the replies of a round, or of some reads. If the listing has ended, returns its destination and reply.
-    pub(in crate::shard) fn on_listing_replies(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        number: u32,
-        replies: Vec<ReplyBytes>,
-    ) -> Option<(ReplyTo, Vec<u8>)> {
-        let listing = self.listings.get_mut(number);
-        if let Some(round) = listing.rounds.pop_front() {
-            listing.take_lists(core, round, replies);
-            if !listing.rounds.is_empty() {
-                return self.begin_next_round(core, links, number);
-            }
-            let lacks_quorum = || !listing.answered.iter().all(|(of, nodes)| listing.is_quorum(core, *of, nodes));
-            if let Some(error) = listing.error.clone().filter(|_| lacks_quorum()) {
-                return Some((self.listings.remove(number).to, error.to_vec()));
-            }
-            if let (Some(_), ReplyTo::Walk { walk }) = (&listing.error, listing.to) {
-                // Further steps would wait for the same node.
-                self.walks.get_mut(walk).scan.stop();
-            }
-            listing.merge(core);
-        } else if let Err(error) = listing.take_types(&replies) {
-            return Some((self.listings.remove(number).to, error));
-        }
-        if !listing.disputed.is_empty() {
-            self.read_disputed(core, number);
-            return None;
-        }
-        let reply = match listing.plan_next_page(core) {
-            Ok(true) => return self.begin_next_round(core, links, number),
-            Ok(false) => listing.reply(),
-            Err(text) => format!("-{text}\r\n").into_bytes(),
-        };
-        Some((self.listings.remove(number).to, reply))
-    }
-
-    /// Ends the listing with an error if the round has no room.
-    fn begin_next_round(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
-        if !self.parts.has_room(self.listings.get_mut(number).rounds[0].len()) {
-            return Some((self.listings.remove(number).to, format!("-{BUSY}\r\n").into_bytes()));
-        }
-        self.ask_replicas(core, links, number);
-        None
-    }
-
-    /// The destinations of so many replies, which reach a listing together.
-    fn gather_for(&mut self, number: u32, parts: usize) -> impl Iterator<Item = ReplyTo> + use<> {
-        let to = (ReplyTo::Listing { number }, Protocol::Resp2);
-        let gather = self.gathers.insert(Gather::new(GatherKind::Concat, to, (parts, false), 0));
-        (0..).map(move |part| ReplyTo::Gather { gather, part })
-    }
-
-    fn ask_replicas(&mut self, core: &mut Core, links: &mut Links, number: u32) {
-        let listing = self.listings.get_mut(number);
-        let (round, query, span) = (listing.rounds[0].clone(), listing.query.clone(), listing.span.clone());
-        let flag = if listing.asks_partial { ALLOWS_PARTIAL } else { 0 };
-        for (to, (peer, partitions)) in self.gather_for(number, round.len()).zip(round) {
-            let mut args: Vec<&[u8]> = match &span {
-                Span::All => vec![b"KEYS", query.pattern.as_deref().unwrap_or(b"*")],
-                Span::Range(pages) => pages.arguments(),
-                Span::Step(step) => {
-                    self.ask_step(core, links, peer, &query, *step, to);
-                    continue;
-                }
-            };
-            let partitions = PartitionSet::encode(partitions.into_iter());
-            args.push(&partitions);
-            self.ask_core(core, links, peer, &query.request(flag, &args), Expected::Keys, to);
-        }
-    }
-
-    /// Sends a step of SCAN to one core. There must be room for it.
-    pub(super) fn ask_step(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        peer: PeerCore,
-        query: &Query,
-        Step { from, end, count }: Step,
-        to: ReplyTo,
-    ) {
-        let (cursor, count) = (from.cursor(form_for(core, peer)).to_string(), count.to_string());
-        let mut args: Vec<&[u8]> = vec![b"SCAN", cursor.as_bytes(), b"COUNT", count.as_bytes()];
-        if let Some(pattern) = &query.pattern {
-            args.extend([b"MATCH", pattern.as_slice()]);
-        }
-        if let Some(name) = query.of_type {
-            args.extend([b"TYPE", name.as_bytes()]);
-        }
-        self.ask_core(
-            core,
-            links,
-            peer,
-            &query.request(remote::step_until(end), &args),
-            Expected::Step { from, end },
-            to,
-        );
-    }
-
-    fn ask_core(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        peer: PeerCore,
-        request: &Request<'_>,
-        expected: Expected,
-        to: ReplyTo,
-    ) {
-        if peer.node == core.cluster.view.own {
-            return self.run_on(core, peer.core, request, to);
-        }
-        let flags = RequestFlags::new(request.protocol, request.partition).of(request.database);
-        self.parts.ask_for(core, links, peer, (request.command(), expected), (flags, request.args), to);
-    }
-
-    fn read_disputed(&mut self, core: &mut Core, number: u32) {
-        let listing = self.listings.get_mut(number);
-        let (mut query, reads_all) = (listing.query.clone(), !listing.has_failed_read);
-        let with_quorum = |key: &Vec<u8>| {
-            let partition = partition_of(core, key);
-            let nodes = &listing.answered[&partition];
-            let complete = nodes.iter().filter(|node| listing.view.routes.is_complete_replica(partition, **node));
-            (query.database.name(key).to_vec(), partition, nodes.len(), complete.count())
-        };
-        let reads: Vec<_> = listing.disputed.iter().take(READS_MAX).map(with_quorum).collect();
-        query.asker.consistency.attributes = false;
-        for (to, (name, partition, r, pr)) in self.gather_for(number, reads.len()).zip(reads) {
-            if reads_all {
-                query.asker.consistency.set(Count::R, r.try_into().expect("replicas are few"));
-                query.asker.consistency.set(Count::Pr, pr.try_into().expect("replicas are few"));
-            }
-            self.run_on(core, core.map.core_of(partition), &query.request(partition, &[b"TYPE", &name]), to);
-        }
-    }
-}
-
-impl Query {
-    fn request<'a>(&self, partition: u16, args: &'a [&'a [u8]]) -> Request<'a> {
-        let row = table::lookup(args[0]).expect("it has a row");
-        Request::new(row, (self.protocol, self.asker), self.database, partition, args)
     }
 }

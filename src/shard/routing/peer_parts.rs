@@ -110,7 +110,14 @@ impl PeerParts {
     }
 
     /// As [`PeerParts::ask`], with any deadline.
-    pub(super) fn give(&mut self, core: &Core, links: &mut Links, given: Given, flags: RequestFlags, args: Args<'_>) {
+    pub(in crate::shard) fn give(
+        &mut self,
+        core: &Core,
+        links: &mut Links,
+        given: Given,
+        flags: RequestFlags,
+        args: Args<'_>,
+    ) {
         assert_ne!(given.peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
         let (peer, token) = (given.peer, self.asked.insert(given));
         self.message.clear();

@@ -11,14 +11,15 @@ use annulus_cluster::placement::route::Routes;
 use annulus_net::resp::Protocol;
 use serde::{Deserialize, Serialize};
 
-use super::Routing;
-use super::surveys::{PendingSurvey, why_unavailable};
+use super::surveys::{collect_reports, why_unavailable};
 use crate::commands::survey::trace::{self, Operation, Span, Traced};
 use crate::commands::survey::{Query, Question, Survey};
 use crate::node::view::coverage;
 use crate::peers::Channel;
 use crate::shard::core::Core;
-use crate::shard::execution::request::{ReplyTo, Request};
+use crate::shard::execution::request::{ReplyBytes, Request};
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::Io;
 use crate::shard::links::Links;
 use crate::shard::tracer;
 
@@ -36,33 +37,30 @@ pub(in crate::shard) struct RunningTrace {
     origin: TraceOrigin,
     began_us: u64,
     protocol: Protocol,
-    to: ReplyTo,
     recorders: Vec<(NodeId, u16)>,
     /// The disk operation that the command waits for on a standalone node, and since when.
     pub(in crate::shard) disk_wait: Option<(&'static str, u64)>,
 }
 
-/// A trace whose command has ended.
-pub(super) struct EndedTrace {
-    trace: RunningTrace,
-    command: Traced,
-}
-
-impl Routing {
-    /// Begins to record a command's key. Returns the trace's index; `None` if this core records too many.
-    pub(in crate::shard) fn begin_trace(
-        &mut self,
+impl RunningTrace {
+    /// Begins to record a command's key, here and on its replicas. Returns `None` if this core records too many.
+    pub(in crate::shard) fn begin(
         core: &mut Core,
         links: &mut Links,
         request: &Request<'_>,
         origin: TraceOrigin,
-        to: ReplyTo,
-    ) -> Option<u32> {
-        let (id, key, began_us) = (core.next_random(), request.the_key(), core.precise_ns() / 1000);
-        core.tracer.begin(id, key.hash, began_us).then_some(())?;
-        let (view, partition) = (&core.cluster.view, key.partition);
+    ) -> Option<Self> {
+        let id = core.next_random();
+        let key = request.the_key();
+        let began_us = core.precise_ns() / 1000;
+        if !core.tracer.begin(id, key.hash, began_us) {
+            return None;
+        }
+        let view = &core.cluster.view;
+        let partition = key.partition;
         // Fallbacks stand in for the replicas that are down.
-        let (replicas, is_up) = (view.routes.owners(partition), |node: &&NodeId| view.routes.is_up(**node));
+        let replicas = view.routes.owners(partition);
+        let is_up = |node: &&NodeId| view.routes.is_up(**node);
         let down = replicas.len() - replicas.iter().filter(is_up).count();
         let involved = replicas.iter().chain(view.routes.fallbacks(partition).iter().filter(is_up).take(down));
         let recorders: Vec<_> = involved.filter(|node| **node != view.own).map(|node| (*node, partition)).collect();
@@ -70,55 +68,51 @@ impl Routing {
             let peer = coverage::core_at(view, &core.map, *node, partition);
             links.send(core, peer, core.cluster.address(*node), Channel::Trace, &tracer::encode_begin(id, key.hash));
         }
-        let protocol = request.protocol;
-        Some(self.traces.insert(RunningTrace { id, origin, began_us, protocol, to, recorders, disk_wait: None }))
+        Some(Self { id, origin, began_us, protocol: request.protocol, recorders, disk_wait: None })
     }
 
-    /// Takes the command's reply. If no other node has spans, returns the destination and the trace's reply.
-    pub(in crate::shard) fn on_traced_reply(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        number: u32,
-        reply: &[u8],
-    ) -> Option<(ReplyTo, Vec<u8>)> {
-        let trace = self.traces.remove(number);
-        let command =
-            Traced { reply: reply.to_vec(), arrived_us: trace.origin.arrived_us, ended_us: core.precise_ns() / 1000 };
-        let query =
-            Query { question: Question::Spans { trace: trace.id }, key: Vec::new(), targets: trace.recorders.clone() };
-        let survey = Survey::new(Arc::clone(&core.cluster.view), trace.protocol, None);
-        self.begin_survey(core, links, PendingSurvey::new(query, survey, trace.to, Some(EndedTrace { trace, command })))
+    /// Awaits the command's reply, collects the spans of all recorders, and returns the trace's reply.
+    pub(in crate::shard) async fn finish(self, io: Io, reply: impl Future<Output = ReplyBytes>) -> JobResult {
+        let reply = reply.await.into_vec();
+        let core = io.view();
+        let command = Traced { reply, arrived_us: self.origin.arrived_us, ended_us: core.precise_us };
+        let question = Question::Spans { trace: self.id };
+        let query = Query { question, key: Vec::new(), targets: self.recorders.clone() };
+        let mut survey = Survey::new(Arc::clone(&core.cluster.view), self.protocol, None);
+        collect_reports(&io, &query, &mut survey).await;
+        // By now this core's recording also has the replicas that answered after the quorum.
+        let recorded = io.end_recording(self.id).await;
+        let mut spans = self.waits(core.number, &recorded, command.ended_us);
+        spans.extend(recorded);
+        let mut out = Vec::new();
+        trace::write(&survey, &command, &spans, &mut out);
+        Ok(out)
     }
-}
 
-impl EndedTrace {
-    /// Ends this core's recording, which by now also has the replicas that answered after the quorum.
-    pub(super) fn write(self, core: &mut Core, survey: &Survey, out: &mut Vec<u8>) {
-        let (RunningTrace { id, origin, began_us, disk_wait, .. }, ended_us) = (self.trace, self.command.ended_us);
-        let (recorded, mut spans) = (core.tracer.end(id), Vec::new());
+    /// The spans of the command on this node, which the protocol does not record.
+    fn waits(&self, core: u16, recorded: &[Span], ended_us: u64) -> Vec<Span> {
+        let Self { origin, began_us, disk_wait, .. } = *self;
+        let mut spans = Vec::new();
         let mut add = |step: &str, detail: &str, core, start_us: u64, end_us: u64| {
-            let (step, detail, duration_us) =
-                (step.to_owned(), detail.to_owned(), Some(end_us.saturating_sub(start_us)));
-            spans.push(Span { operation: Operation::Wait, step, detail, core, start_us, duration_us });
+            spans.push(Span {
+                operation: Operation::Wait,
+                step: step.to_owned(),
+                detail: detail.to_owned(),
+                core,
+                start_us,
+                duration_us: Some(end_us.saturating_sub(start_us)),
+            });
         };
         add("queue", "behind earlier commands", origin.core, origin.arrived_us, origin.dispatched_us);
-        if origin.core != core.number {
-            add("core", "to the core of the key", core.number, origin.dispatched_us, began_us);
+        if origin.core != core {
+            add("core", "to the core of the key", core, origin.dispatched_us, began_us);
         }
         let quorum = recorded.iter().find(|span| matches!(span.operation, Operation::Quorum { .. }));
         let next_us = disk_wait.map(|(_, since_us)| since_us).or(quorum.map(|span| span.start_us));
-        add(
-            "run",
-            "admission, key queue and handler",
-            core.number,
-            began_us,
-            next_us.unwrap_or(ended_us).min(ended_us),
-        );
+        add("run", "admission, key queue and handler", core, began_us, next_us.unwrap_or(ended_us).min(ended_us));
         if let Some((detail, since_us)) = disk_wait {
-            add("disk", detail, core.number, since_us, ended_us);
+            add("disk", detail, core, since_us, ended_us);
         }
-        spans.extend(recorded);
-        trace::write(survey, &self.command, &spans, out);
+        spans
     }
 }

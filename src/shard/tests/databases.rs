@@ -106,7 +106,7 @@ fn flushdb_deletes_one_database() {
         &["$1|2|", "-ERR syntax error|", "+OK|", ":0|", "+OK|", ":0|"],
     );
     cluster.expect(other, "SELECT 0; SET a 1; FLUSHDB; DBSIZE", &["+OK|", "+OK|", "+OK|", ":0|"]);
-    assert!(cluster.cores.iter().all(|core| core.shard.routing.is_idle()));
+    assert!(cluster.cores.iter().all(|core| core.shard.routing.is_idle() && core.shard.core.jobs.is_empty()));
 }
 
 #[test]

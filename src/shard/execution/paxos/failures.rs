@@ -31,7 +31,7 @@ fn defers_after_failed_prepare(core: &Core, majority: Majority, round: &Round) -
     round.mode == CommitMode::Paxos
         && matches!(round.sent, Sent::NoChange)
         && target.policy.conflicts == Conflicts::Merge
-        && core.serves_cut_off(target.policy)
+        && core.cluster.serves_cut_off(target.policy)
         && round.tasks.iter().any(is_deferrable)
         && majority.is_available(core, target)
         && !core.cluster.view.routes.standing(target.key.partition).is_moving

@@ -36,7 +36,7 @@ pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
         matches!(task.job, Job::Run(_)) && is_short && !task.is_solo && !task.is_long
     };
     let Some(first) = tasks[0].command() else { return false };
-    tasks.iter().all(is_plain) && !is_cart(core, &first.policy) && !core.serves_cut_off(&first.policy)
+    tasks.iter().all(is_plain) && !is_cart(core, &first.policy) && !core.cluster.serves_cut_off(&first.policy)
 }
 
 /// Whether an object is empty, or has one version that needs no other key and no other round.

@@ -4,6 +4,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::Protocol;
 
 use super::*;
+use crate::node::view::coverage::{CursorForm, Position};
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::execution::request::ReplyTo;
 

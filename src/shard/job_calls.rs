@@ -1,0 +1,110 @@
+//! Runs the jobs in each event-loop iteration, and carries out their calls.
+//!
+//! Invariant: every call that a job awaits gets one result.
+
+use annulus_engine::Disk;
+use annulus_net::resp::{Protocol, writer};
+
+use super::Shard;
+use super::execution::Answers;
+use super::execution::request::{ReplyBytes, ReplyTo};
+use super::jobs::Sender;
+use super::jobs::io::{Call, ErrorReply, Part, Place};
+use super::routing::gather::Gather;
+use super::routing::mesh::RequestFlags;
+use super::routing::peer_parts::BUSY;
+use super::routing::remote::Given;
+use crate::commands::table::Gather as GatherKind;
+use crate::node::shared::admin_request::{AdminRequest, NotDone, Operation};
+
+/// No further job is polled after this time in one iteration.
+const TIME_BUDGET_NS: u64 = 1_000_000;
+
+/// The same error as the reply to several commands.
+fn errors(text: &str, count: usize) -> Vec<ReplyBytes> {
+    let mut error = Vec::new();
+    writer::error(&mut error, text);
+    vec![ReplyBytes::from_vec(error); count]
+}
+
+impl<D: Disk> Shard<D> {
+    #[inline]
+    pub(super) fn run_jobs(&mut self) {
+        let core = &mut self.core;
+        if !core.emptyings.is_empty() {
+            core.emptyings.drain(..).for_each(|job| core.jobs.start(job));
+        }
+        if core.jobs.next_due_us().is_some_and(|due_us| due_us <= core.now_us()) {
+            self.poll_jobs();
+        }
+    }
+
+    #[inline(never)]
+    fn poll_jobs(&mut self) {
+        let view = self.core.view_for_jobs();
+        let stopwatch = self.core.stopwatch;
+        let deadline_ns = stopwatch() + TIME_BUDGET_NS;
+        self.core.jobs.run_ready(view, || stopwatch() >= deadline_ns);
+        while let Some(call) = self.core.jobs.next_call() {
+            match call {
+                Call::Send { parts, replies } => self.send_parts(parts, replies),
+                Call::Operate { request, replies } => self.operate_for_job(request, replies),
+                Call::EndRecording { trace, spans } => spans.send(self.core.tracer.end(trace)),
+                Call::Reply { to, reply } => {
+                    let (core, _, mut router) = self.layers();
+                    router.reply(core, to, &reply);
+                }
+                Call::ScriptKeys { token, keys } => {
+                    self.execution.on_listing(token, keys.map_err(ErrorReply::into_bytes));
+                }
+            }
+        }
+    }
+
+    /// Opens a gather whose replies go to a job, and returns its index.
+    pub(super) fn gather_for_job(&mut self, parts: usize, replies: Sender<Vec<ReplyBytes>>) -> u32 {
+        let gather = Gather::new(GatherKind::Concat, (ReplyTo::Nobody, Protocol::Resp2), (parts, false), 0);
+        let gather = self.routing.gathers.insert(gather);
+        self.core.jobs.await_gather(gather, replies);
+        gather
+    }
+
+    fn send_parts(&mut self, parts: Vec<Part>, replies: Sender<Vec<ReplyBytes>>) {
+        if parts.is_empty() {
+            return replies.send(Vec::new());
+        }
+        let remote_parts = parts.iter().filter(|part| matches!(part.place, Place::Remote { .. })).count();
+        if !self.routing.parts.has_room(remote_parts) {
+            return replies.send(errors(BUSY, parts.len()));
+        }
+        let gather = self.gather_for_job(parts.len(), replies);
+        for (index, part) in (0..).zip(parts) {
+            self.send_part(&part, ReplyTo::Gather { gather, part: index });
+        }
+    }
+
+    fn send_part(&mut self, part: &Part, to: ReplyTo) {
+        let Self { core, routing, links, .. } = self;
+        part.command.with(|request| match part.place {
+            Place::Local(number) => routing.run_on(core, number, request, to),
+            Place::Remote { peer, expected, deadline_us } => {
+                let flags = RequestFlags::new(request.protocol, request.partition).of(request.database);
+                if let Some(deadline_us) = deadline_us {
+                    let given = Given { peer, to, expected, since_us: core.now_us(), deadline_us };
+                    routing.parts.give(core, links, given, flags, request.args);
+                } else {
+                    routing.parts.ask_for(core, links, peer, (request.command(), expected), (flags, request.args), to);
+                }
+            }
+        });
+    }
+
+    fn operate_for_job(&mut self, request: AdminRequest, replies: Sender<Vec<ReplyBytes>>) {
+        if !self.routing.may_operate() {
+            return replies.send(errors(&NotDone::Busy.to_string(), 1));
+        }
+        let to = ReplyTo::Gather { gather: self.gather_for_job(1, replies), part: 0 };
+        let token = self.routing.begin_operation(to, Protocol::Resp2);
+        self.core.outbox.operations.push(Operation { token, wish: request });
+    }
+}

@@ -1,0 +1,128 @@
+//! The executor of jobs on a real core: order, deadlines, cancellation and the time budget.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::{Cluster, STOPWATCH_NS};
+use crate::commands::table;
+use crate::shard::execution::request::Request;
+use crate::shard::jobs::Jobs;
+use crate::shard::jobs::io::{Io, Part};
+
+/// What the jobs of a test have done, in order.
+#[derive(Clone, Default)]
+struct Log(Rc<RefCell<Vec<String>>>);
+
+impl Log {
+    fn add(&self, text: impl ToString) {
+        self.0.borrow_mut().push(text.to_string());
+    }
+
+    fn take(&self) -> Vec<String> {
+        self.0.take()
+    }
+}
+
+fn jobs(node: &mut Cluster) -> &mut Jobs {
+    &mut node.cores[0].shard.core.jobs
+}
+
+fn spawn<F: Future<Output = ()> + 'static>(node: &mut Cluster, log: &Log, job: impl FnOnce(Io, Log) -> F) {
+    let future = job(jobs(node).io(), log.clone());
+    jobs(node).spawn("test", future);
+}
+
+fn dbsize_of(core: u16) -> Part {
+    Part::local(core, &Request::internal(table::lookup(b"dbsize").unwrap(), &[b"DBSIZE"]))
+}
+
+#[test]
+fn jobs_run_in_the_order_in_which_they_become_ready() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    let mut senders = Vec::new();
+    for name in ["a", "b", "c"] {
+        let (sender, receiver) = jobs(&mut node).io().channel::<u8>();
+        senders.push(sender);
+        spawn(&mut node, &log, async move |_, log| {
+            log.add(name);
+            let value = receiver.await;
+            log.add(format!("{name}{value}"));
+        });
+    }
+    node.turn(0);
+    assert_eq!(log.take(), ["a", "b", "c"]);
+    for (value, sender) in (1..).zip(senders.into_iter().rev()) {
+        sender.send(value);
+    }
+    node.turn(0);
+    assert_eq!(log.take(), ["c1", "b2", "a3"]);
+    assert!(jobs(&mut node).is_empty());
+}
+
+#[test]
+fn replies_have_the_order_of_their_commands() {
+    let mut node = Cluster::new(2, 0);
+    let client = node.connect(0);
+    node.expect(client, &format!("SET {} v", super::key_of(1, 0)), &["+OK|"]);
+    let log = Log::default();
+    spawn(&mut node, &log, async |io, log| {
+        assert!(io.send_all(Vec::new()).await.is_empty());
+        // This core answers first.
+        for reply in io.send_all(vec![dbsize_of(1), dbsize_of(0)]).await {
+            log.add(reply.escape_ascii());
+        }
+    });
+    node.settle();
+    assert_eq!(log.take(), [r":1\r\n", r":0\r\n"]);
+}
+
+#[test]
+fn a_deadline_cancels_the_work_and_its_late_reply_is_discarded() {
+    let mut node = Cluster::new(2, 0);
+    let log = Log::default();
+    spawn(&mut node, &log, async |io, log| {
+        let deadline_us = io.view().now_us() + 20_000;
+        let reply = io.until(deadline_us, io.send(dbsize_of(1))).await;
+        log.add(format!("{reply:?} {} µs late", io.view().now_us() - deadline_us));
+    });
+    node.turns(0, 3);
+    let sleep = node.cores[0].shard.sleep_at_most();
+    assert!(!sleep.is_zero() && sleep < Duration::from_millis(20), "the core sleeps for {sleep:?}");
+    node.turns(0, 30);
+    assert_eq!(log.take(), ["None 0 µs late"]);
+    node.settle();
+    assert!(jobs(&mut node).is_empty() && node.cores[0].shard.routing.is_idle());
+}
+
+#[test]
+fn a_job_that_ends_in_time_leaves_no_timer() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    spawn(&mut node, &log, async |io, log| {
+        let reply = io.until(io.view().now_us() + 1_000_000, io.send(dbsize_of(0))).await;
+        log.add(reply.is_some());
+        std::future::pending::<()>().await;
+    });
+    node.turns(0, 3);
+    assert_eq!(log.take(), ["true"]);
+    assert_eq!(jobs(&mut node).next_due_us(), None);
+}
+
+#[test]
+fn jobs_beyond_the_time_budget_run_in_the_next_iteration() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    for name in ["a", "b", "c"] {
+        spawn(&mut node, &log, async move |_, log| {
+            STOPWATCH_NS.set(STOPWATCH_NS.get() + 600_000);
+            log.add(name);
+        });
+    }
+    node.turn(0);
+    assert_eq!(log.take(), ["a", "b"]);
+    assert_eq!(node.cores[0].shard.sleep_at_most(), Duration::ZERO);
+    node.turn(0);
+    assert_eq!(log.take(), ["c"]);
+}
