@@ -17,7 +17,6 @@ pub mod replies;
 pub mod session;
 pub mod sessions;
 mod subscribers;
-pub(crate) mod timing;
 
 #[doc(hidden)]
 pub use crate::compat::in_clients::*;

@@ -1,6 +1,15 @@
 //! The state that all components of a core share: its index, the cluster view, the time of the event-loop iteration,
 //! the metrics and the outbox.
 
+pub(super) mod interception;
+pub(super) mod notifier;
+pub(super) mod part_reply;
+pub(super) mod reservations;
+pub(super) mod surroundings;
+pub(super) mod timing;
+pub(super) mod tracer;
+pub(super) mod tracking_notice;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -13,8 +22,7 @@ use annulus_object::keyspace::Policy;
 
 use super::jobs::Jobs;
 use super::jobs::io::CoreView;
-use super::notifier::Notifier;
-use super::reservations::Reservations;
+use super::listeners::Listeners;
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::acl::login::Login;
@@ -40,13 +48,14 @@ use crate::node::telemetry::slow_requests::{RequestLabel, SlowRequest, SlowThres
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
-use crate::shard::clients::timing::Completed;
-use crate::shard::interception::Interception;
-use crate::shard::listeners::Listeners;
-use crate::shard::tracer::Tracer;
-use crate::shard::tracking::TrackingNotice;
+use interception::Interception;
+use notifier::Notifier;
+use reservations::Reservations;
+use timing::Completed;
+use tracer::Tracer;
+use tracking_notice::TrackingNotice;
 
-pub use super::surroundings::Surroundings;
+pub use surroundings::Surroundings;
 
 /// From this round trip on, the deadline grows by so many round trips. A forwarded Paxos round takes four, and may
 /// wait for other rounds of its key.

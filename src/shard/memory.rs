@@ -3,7 +3,7 @@
 use annulus_engine::Disk;
 
 use super::Shard;
-use super::reservations::REPLY_COPIES;
+use super::core::reservations::REPLY_COPIES;
 use super::routing::gather::Gather;
 use crate::node::telemetry::metrics::Metric;
 

@@ -10,6 +10,7 @@ use super::execution::Answers;
 use super::execution::request::Request;
 use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
+use super::links::relay::Relayed;
 use super::routing::flow_control;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Route;
@@ -71,7 +72,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Handles another node's reply to a part of a command.
-    pub(super) fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
+    fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
         let (core, _, mut way) = self.layers();
         match reply {
@@ -88,7 +89,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Fails this core's own parts in flight to a node.
-    pub(super) fn fail_asked(&mut self, node: NodeId) {
+    fn fail_asked(&mut self, node: NodeId) {
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
             let (core, _, mut way) = self.layers();
             way.fail(core, to, &text);
@@ -100,6 +101,32 @@ impl<D: Disk> Shard<D> {
         while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
             let (core, _, mut way) = self.layers();
             way.fail(core, to, &text);
+        }
+    }
+
+    /// Moves this iteration's relayed frames into the mesh.
+    #[inline]
+    pub(super) fn flush_relay(&mut self) {
+        if self.links.relay.has_outgoing() {
+            for (core, message) in self.links.relay.take_outgoing() {
+                self.routing.mesh.send_relayed(core, message);
+            }
+        }
+    }
+
+    /// Handles a message between a requester and its gateway (`links/relay.rs`).
+    pub(super) fn on_relayed(&mut self, message: Relayed) {
+        match message {
+            Relayed::Request { requester, peer, channel, mut frame } => {
+                if channel == Channel::Command {
+                    self.links.relay.mark(requester, peer.node, &mut frame);
+                }
+                // An unreachable node is reported as lost. On a full link the requester times out.
+                let address = self.core.cluster.address(peer.node);
+                let _ = self.links.peers.send(peer, address, channel, &frame, self.core.now_us());
+            }
+            Relayed::Reply { peer, frame } => self.on_peer_reply(peer, &frame),
+            Relayed::Lost(node) => self.fail_asked(node),
         }
     }
 }

@@ -22,55 +22,10 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::Shard;
-use super::core::Core;
+use super::core::tracking_notice::TrackingNotice;
 use super::execution::Answers;
 use super::execution::request::ReplyTo;
 use super::housekeeping::Drain;
-use crate::commands::connection::tracking::Prefixes;
-use crate::node::shared::tracking::ClientRef;
-
-/// A message for a client.
-#[derive(Debug, Clone)]
-pub(super) enum Push {
-    Keys(Vec<Box<[u8]>>),
-    AllKeys,
-    /// The client with this id, to which it redirects, is gone.
-    RedirectBroken(u64),
-}
-
-/// Whose caches are invalidated as a whole.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum FlushScope {
-    BroadcastClients,
-    AllClients,
-}
-
-/// A message between the cores of a node. Those from one core to another arrive in order, and never wait for capacity.
-#[derive(Debug)]
-#[rustfmt::skip]
-pub(super) enum TrackingNotice {
-    /// To every core, which replies to `token` once the members know the prefixes.
-    Subscribe { client: ClientRef, prefixes: Prefixes, token: u64 },
-    Unsubscribe { client: ClientRef, prefixes: Prefixes },
-    Invalidate { client: u64, push: Push },
-    Broadcast { client: u64, keys: Vec<Box<[u8]>> },
-    Flush(FlushScope),
-    Redirect { origin: ClientRef, target: u64, push: Push },
-}
-
-impl Core {
-    pub(super) fn send_notice(&mut self, to: u16, notice: TrackingNotice) {
-        self.tracking_notices.push_back((to, notice));
-    }
-
-    /// Ends a client's subscriptions to these prefixes.
-    pub(super) fn untrack_prefixes(&mut self, id: u64, prefixes: &Prefixes) {
-        let client = ClientRef { id, core: self.number };
-        for to in (0..self.map.cores()).filter(|_| !prefixes.is_empty()) {
-            self.send_notice(to, TrackingNotice::Unsubscribe { client, prefixes: prefixes.clone() });
-        }
-    }
-}
 
 impl<D: Disk> Shard<D> {
     /// Runs after an iteration's reads and writes, and before its output is sent.
@@ -116,9 +71,10 @@ impl<D: Disk> Shard<D> {
         tracking.is_active = true;
         match notice {
             TrackingNotice::Subscribe { client, prefixes, token } => {
-                let to = match client.core == core.number {
-                    true => ReplyTo::from_token(token),
-                    false => ReplyTo::Core { core: client.core, token },
+                let to = if client.core == core.number {
+                    ReplyTo::from_token(token)
+                } else {
+                    ReplyTo::Core { core: client.core, token }
                 };
                 tracking.tracker.subscribe(core, client, prefixes, to);
             }

@@ -16,7 +16,7 @@ use crate::commands::client_state::ClientState;
 use crate::node::shared::tracking::ClientRef;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::tracking::{FlushScope, Push, TrackingNotice};
+use crate::shard::core::tracking_notice::{FlushScope, Push, TrackingNotice};
 
 const EARLY_COPY_US: u64 = 250_000;
 /// One invalidation of all keys replaces a client's held ones beyond this size.

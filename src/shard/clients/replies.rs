@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 
-use super::timing::{Completed, UNTIMED};
 use crate::limits;
 use crate::node::telemetry::slow_requests::RequestLabel;
+use crate::shard::core::timing::{Completed, UNTIMED};
 use crate::shard::execution::request::Reply;
 
 /// The slack in the held bytes above which they are compacted.

@@ -12,9 +12,9 @@ use annulus_net::ring::ConnectionId;
 use super::fair_queue::Allowance;
 use super::pending_acks::{PendingAck, PendingAcks};
 use super::replies::{Replies, ReplyKind};
-use super::timing::Arrivals;
 use crate::commands::client_state::{Buffers, ClientState, Listed};
 use crate::limits;
+use crate::shard::core::timing::Arrivals;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{Reply, ReplyTo};
 

@@ -49,7 +49,7 @@ use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::logging::panics;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::reservations::REPLY_COPIES;
+use crate::shard::core::reservations::REPLY_COPIES;
 
 /// A long command that keeps lacking pages lets other rounds in after so many runs.
 const RUNS_PER_LEASE: u16 = 4;

@@ -16,9 +16,9 @@ use annulus_net::resp::writer;
 use annulus_object::Database;
 use annulus_script::Footprint;
 
-use super::key_queue::{Position, QueueId, Waiting};
+use super::key_queue::{Position, Waiting};
 use super::paxos::Round;
-use super::request::{Parked, Reply, ReplyTo};
+use super::request::{Parked, QueueId, Reply, ReplyTo};
 use super::task::{Job, Origin, Task};
 use super::{Answers, Execution};
 use crate::commands::data::Version;

@@ -13,8 +13,8 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::batch::{CommitMode, Missing, run_handler};
-use super::key_queue::{Mode, Position, QueueId, Waiting};
-use super::request::{Parked, Reply, ReplyTo, Request};
+use super::key_queue::{Mode, Position, Waiting};
+use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::Task;
 use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;

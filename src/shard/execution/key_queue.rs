@@ -17,25 +17,7 @@ use std::collections::hash_map::Entry;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::KeyMap;
 
-use super::request::{Parked, ReplyTo};
-
-/// Spreads a client's id over the range of key hashes.
-#[inline]
-pub(super) fn client_hash(client: u64) -> u128 {
-    u128::from(client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
-}
-
-/// A connection and a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct QueueId(u128);
-
-impl QueueId {
-    /// The key's hash is keyed and has 128 bits, so two pairs never get the same id.
-    #[inline]
-    pub(super) fn new(client: u64, key_hash: u128) -> Self {
-        Self(key_hash ^ client_hash(client))
-    }
-}
+use super::request::{Parked, QueueId, ReplyTo};
 
 /// How a command may overlap with others of its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use annulus_engine::{Disk, Key};
 
 use super::batch::CommitMode;
 use super::executor::Blocked;
-use super::key_queue::{Mode, Position, QueueId, Waiting};
-use super::request::{Parked, Reply, ReplyTo, Request};
+use super::key_queue::{Mode, Position, Waiting};
+use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{Job, Task};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
@@ -20,7 +20,7 @@ use crate::commands::unit;
 use crate::node::shared::memory_budget::{MemoryRequest, Place};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::reservations::REPLY_COPIES;
+use crate::shard::core::reservations::REPLY_COPIES;
 
 pub(in crate::shard) enum MemoryWaiter {
     /// The only running command of its key queue.

@@ -371,7 +371,7 @@ impl<D: Disk> Execution<D> {
 
     /// Takes the reading of the machine's clocks with which an iteration begins, and returns the node's time.
     #[inline]
-    pub(in crate::shard) fn read_clocks(&mut self, now: crate::shard::Now) -> u64 {
+    pub(in crate::shard) fn read_clocks(&mut self, now: crate::shard::core::Now) -> u64 {
         self.replication.shard.read_clocks(Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
     }
 

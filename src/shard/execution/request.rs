@@ -8,7 +8,6 @@ use annulus_object::Database;
 use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
-use super::key_queue::QueueId;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::{Access, Command, Row};
@@ -134,6 +133,24 @@ impl ReplyTo {
             TOKEN_GATHER => Self::Gather { gather: high, part: low },
             _ => Self::Session { session: high, slot: low },
         }
+    }
+}
+
+/// Spreads a client's id over the range of key hashes.
+#[inline]
+pub(super) fn client_hash(client: u64) -> u128 {
+    u128::from(client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
+}
+
+/// A connection and a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QueueId(pub(super) u128);
+
+impl QueueId {
+    /// The key's hash is keyed and has 128 bits, so two pairs never get the same id.
+    #[inline]
+    pub(super) fn new(client: u64, key_hash: u128) -> Self {
+        Self(key_hash ^ client_hash(client))
     }
 }
 

@@ -35,7 +35,7 @@ use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
-use crate::shard::reservations::REPLY_COPIES;
+use crate::shard::core::reservations::REPLY_COPIES;
 
 /// The number of recently written keys that are remembered.
 const RECENT: usize = 64;

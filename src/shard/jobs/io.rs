@@ -20,9 +20,9 @@ use crate::node::core_map::CoreMap;
 use crate::node::shared::admin_request::AdminRequest;
 use crate::node::slot;
 use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::part_reply::Expected;
+use crate::shard::core::surroundings::Surroundings;
 use crate::shard::execution::request::{Parked, ReplyBytes, ReplyTo, Request};
-use crate::shard::expected_reply::Expected;
-use crate::shard::surroundings::Surroundings;
 
 /// An error reply in RESP, with which a job ends early.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,14 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_engine::Disk;
 
 use crate::node::core_map::CoreMap;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
-use crate::shard::Shard;
-use crate::shard::core::Core;
-use crate::shard::routing::remote;
+use crate::shard::core::{Core, part_reply};
 
 /// A node with so few cores has few links anyway, and saves the hop.
 const DIRECT_CORES_MAX: u16 = 4;
@@ -69,13 +66,13 @@ impl Relay {
 
     /// Takes a reply if it is for another core.
     pub(in crate::shard) fn take_reply(&mut self, peer: PeerCore, frame: &[u8]) -> bool {
-        let Some((token, reply)) = remote::decode_reply(frame) else { return false };
+        let Some((token, reply)) = part_reply::decode_reply(frame) else { return false };
         let requester = (token >> REQUESTER_SHIFT) as u16 ^ RELAYED;
         if !self.requesters.get(&peer.node).is_some_and(|cores| cores.contains(&requester)) {
             return false;
         }
         let mut frame = Vec::with_capacity(frame.len());
-        remote::encode_reply(&mut frame, token & ((1 << REQUESTER_SHIFT) - 1), reply);
+        part_reply::encode_reply(&mut frame, token & ((1 << REQUESTER_SHIFT) - 1), reply);
         self.outgoing.push((requester, Relayed::Reply { peer, frame }));
         true
     }
@@ -86,40 +83,24 @@ impl Relay {
         self.outgoing.extend(requesters.into_iter().map(|requester| (requester, Relayed::Lost(node))));
     }
 
+    /// Whether this iteration has messages for other cores.
+    #[inline]
+    pub(in crate::shard) fn has_outgoing(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+
+    /// Takes those messages, each with the core that gets it.
+    pub(in crate::shard) fn take_outgoing(&mut self) -> Vec<(u16, Relayed)> {
+        std::mem::take(&mut self.outgoing)
+    }
+
     /// Writes the requester into a command's token.
-    fn mark(&mut self, requester: u16, node: NodeId, command: &mut [u8]) {
+    pub(in crate::shard) fn mark(&mut self, requester: u16, node: NodeId, command: &mut [u8]) {
         let bytes = command.first_chunk_mut().expect("a command begins with its token");
         let token = u64::from_le_bytes(*bytes);
         assert!(token >> REQUESTER_SHIFT == 0 && requester < RELAYED, "both fit into one token");
         *bytes = (u64::from(RELAYED | requester) << REQUESTER_SHIFT | token).to_le_bytes();
         self.requesters.entry(node).or_default().insert(requester);
-    }
-}
-
-impl<D: Disk> Shard<D> {
-    /// Moves this iteration's messages into the mesh.
-    #[inline]
-    pub(in crate::shard) fn flush_relay(&mut self) {
-        if !self.links.relay.outgoing.is_empty() {
-            for (core, message) in std::mem::take(&mut self.links.relay.outgoing) {
-                self.routing.mesh.send_relayed(core, message);
-            }
-        }
-    }
-
-    pub(in crate::shard) fn on_relayed(&mut self, message: Relayed) {
-        match message {
-            Relayed::Request { requester, peer, channel, mut frame } => {
-                if channel == Channel::Command {
-                    self.links.relay.mark(requester, peer.node, &mut frame);
-                }
-                // An unreachable node is reported as lost. On a full link the requester times out.
-                let address = self.core.cluster.address(peer.node);
-                let _ = self.links.peers.send(peer, address, channel, &frame, self.core.now_us());
-            }
-            Relayed::Reply { peer, frame } => self.on_peer_reply(peer, &frame),
-            Relayed::Lost(node) => self.fail_asked(node),
-        }
     }
 }
 

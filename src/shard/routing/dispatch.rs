@@ -27,6 +27,7 @@ use crate::node::view::topology;
 use crate::shard::clients::pending_acks::PendingAck;
 use crate::shard::clients::replies::ReplyKind;
 use crate::shard::clients::session::Requester;
+use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::Execution;
 use crate::shard::execution::request::{Reply, ReplyBytes, ReplyTo, Request};
@@ -34,7 +35,6 @@ use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
 use crate::shard::jobs::JobResult;
 use crate::shard::links::Links;
-use crate::shard::reservations::REPLY_COPIES;
 
 /// The keys of a multi-key command that are prefetched together.
 const KEYS_AHEAD: usize = 16;

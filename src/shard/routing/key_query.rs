@@ -8,9 +8,9 @@ use crate::commands::consistency::ClientOptions;
 use crate::commands::table;
 use crate::node::view::coverage::{CursorForm, Position};
 use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::part_reply::{Expected, StepReply, read_step};
 use crate::shard::execution::request::Request;
 use crate::shard::execution::scan::step_until;
-use crate::shard::expected_reply::{Expected, StepReply, read_step};
 use crate::shard::jobs::io::{CoreView, Part};
 
 /// The keys that a client asks for.

@@ -25,8 +25,8 @@ use crate::commands::range::ALLOWS_PARTIAL;
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage::{self, PartitionSet, Position};
 use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::part_reply::Expected;
 use crate::shard::execution::request::ReplyBytes;
-use crate::shard::expected_reply::Expected;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{CoreView, ErrorReply, Io, Part};
 

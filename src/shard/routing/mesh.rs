@@ -26,10 +26,10 @@ use crate::commands::connection::tracking::TrackingTag;
 use crate::commands::consistency::ClientOptions;
 use crate::limits;
 use crate::node::shared::memory_budget::Reservation;
+use crate::shard::core::tracking_notice::TrackingNotice;
 use crate::shard::execution::request::Reply;
 use crate::shard::execution::transaction::Envelope;
 use crate::shard::links::relay::Relayed;
-use crate::shard::tracking::TrackingNotice;
 
 /// The requests or replies of one iteration for one core.
 #[derive(Debug, Default)]

@@ -22,8 +22,8 @@ use annulus_net::resp::writer;
 use crate::commands::Args;
 use crate::shard::routing::mesh::RequestFlags;
 
+pub use crate::shard::core::part_reply::{Expected, StepReply, decode_reply, encode_reply, read_step};
 pub use crate::shard::execution::scan::{step_end, step_until};
-pub use crate::shard::expected_reply::{Expected, StepReply, read_step};
 pub use asked::{Asked, Given};
 pub use served::{Part, check, parser};
 
@@ -41,16 +41,4 @@ pub fn decode_command(message: &[u8]) -> Option<(u64, RequestFlags, &[u8])> {
     let (token, rest) = message.split_first_chunk()?;
     let (bits, command) = rest.split_first_chunk()?;
     Some((u64::from_le_bytes(*token), RequestFlags::from_bits(u32::from_le_bytes(*bits))?, command))
-}
-
-/// Appends a message for `Channel::Reply`.
-pub fn encode_reply(out: &mut Vec<u8>, token: u64, reply: &[u8]) {
-    out.extend_from_slice(&token.to_le_bytes());
-    out.extend_from_slice(reply);
-}
-
-/// Splits a message into token and reply; `None` if it is malformed. The reply is not validated.
-pub fn decode_reply(message: &[u8]) -> Option<(u64, &[u8])> {
-    let (token, reply) = message.split_first_chunk()?;
-    Some((u64::from_le_bytes(*token), reply))
 }

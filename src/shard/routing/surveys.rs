@@ -16,8 +16,8 @@ use crate::commands::table::Row;
 use crate::limits;
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage;
+use crate::shard::core::part_reply::Expected;
 use crate::shard::execution::request::Request;
-use crate::shard::expected_reply::Expected;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{Io, Part};
 

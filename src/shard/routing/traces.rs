@@ -17,11 +17,11 @@ use crate::commands::survey::{Query, Question, Survey};
 use crate::node::view::coverage;
 use crate::peers::Channel;
 use crate::shard::core::Core;
+use crate::shard::core::tracer;
 use crate::shard::execution::request::{ReplyBytes, Request};
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::Io;
 use crate::shard::links::Links;
-use crate::shard::tracer;
 
 /// The client's core passes these steady times on, as the first argument.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use crate::commands::connection::tracking::Prefixes;
 use crate::commands::table::{Command, Gather as GatherKind};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::clients::session::Alone;
+use crate::shard::core::tracking_notice::{Push, TrackingNotice};
 use crate::shard::execution::request::ReplyTo;
-use crate::shard::tracking::{Push, TrackingNotice};
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Completes a CLIENT TRACKING of a client that had the prefixes `before`.

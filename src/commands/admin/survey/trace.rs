@@ -1,4 +1,4 @@
-//! The reply of DYN.TRACE: joins the spans that each node has recorded (`shard/tracer.rs`) into one list of steps.
+//! The reply of DYN.TRACE: joins the spans that each node has recorded (`shard/core/tracer.rs`) into one list of steps.
 //!
 //! As in Dapper (Sigelman et al., 2010), a request between nodes has a span on either side. Clocks differ, so only the
 //! receiver's durations are used: its span is placed in the middle of the sender's.

@@ -27,6 +27,7 @@ use crate::bugs;
 use crate::commands::draft::{Change, Computed, NewValue};
 use crate::commands::table::{Command, Route};
 use crate::shard::core::Core;
+use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::{CommitMode, run_handler};
 use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::operations::{Purpose, WriteFacts};
@@ -36,7 +37,6 @@ use crate::shard::execution::task::Task;
 use crate::shard::execution::task_queues::{BatchState, TaskQueue};
 use crate::shard::execution::trees::paging;
 use crate::shard::execution::{Answers, Execution};
-use crate::shard::reservations::REPLY_COPIES;
 
 /// A longer reply buffer is not kept for the next command.
 const KEPT_REPLY_BYTES_MAX: usize = 4096;

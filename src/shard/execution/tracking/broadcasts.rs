@@ -12,8 +12,8 @@ use super::prefixes::PrefixTable;
 use super::table::{KeyId, id_of};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::core::Core;
+use crate::shard::core::tracking_notice::TrackingNotice;
 use crate::shard::execution::trees::OwnedKey;
-use crate::shard::tracking::TrackingNotice;
 
 /// The time that a key waits for the reports of further replicas.
 const GATHER_US: u64 = 40_000;

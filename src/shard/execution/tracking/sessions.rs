@@ -20,8 +20,8 @@ use crate::node::core_map::CoreMap;
 use crate::node::shared::tracking::ClientRef;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
+use crate::shard::core::tracking_notice::FlushScope;
 use crate::shard::links::Links;
-use crate::shard::tracking::FlushScope;
 
 pub(super) const PING_US: u64 = 400_000;
 pub(super) const LEASE_US: u64 = 2_000_000;

@@ -23,10 +23,10 @@ use crate::node::shared::tracking::ClientRef;
 use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
+use crate::shard::core::tracking_notice::{FlushScope, Push, TrackingNotice};
 use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::trees::OwnedKey;
 use crate::shard::links::Links;
-use crate::shard::tracking::{FlushScope, Push, TrackingNotice};
 
 struct TrackedKey {
     /// The id of its watches. A slow replica may still report an earlier one.

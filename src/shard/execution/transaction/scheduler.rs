@@ -17,7 +17,7 @@ use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::key_queue::client_hash;
+use crate::shard::execution::request::client_hash;
 use crate::shard::execution::trees::OwnedKey;
 
 const BATCH_TRANSACTIONS_MAX: usize = 256;

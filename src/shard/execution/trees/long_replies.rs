@@ -11,10 +11,10 @@ use crate::commands::call::ReplyWriter;
 use crate::commands::elements::End;
 use crate::commands::paged::{LongReply, OpenTree};
 use crate::shard::core::Core;
+use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::Missing;
 use crate::shard::execution::request::{Reply, ReplyTo, Request};
 use crate::shard::execution::{Answers, Execution, FAILED_WRITE};
-use crate::shard::reservations::REPLY_COPIES;
 
 /// The most bytes by which an element is longer in a reply than in its page.
 const FRAMING_BYTES_MAX: usize = 48;

@@ -1,16 +1,13 @@
 //! The server's layering: a layer uses only the layers below it in the first table of `src/README.md`.
 //!
-//! The check reads the `crate::` and `super::` paths of each source file. Tests and comments may name any layer, and a
-//! layer may use the layer that contains it.
+//! The check reads the `crate::` and `super::` paths of each source file. Tests and comments may name any layer. A
+//! row of the table may list several modules, and a module belongs to the row that names it most exactly.
 
 use super::{Finding, Source};
 
 const README: &str = "src/README.md";
 /// Modules at the crate's root that any layer may use. A layer re-exports its released paths from `compat`.
 const UNLAYERED: &[&str] = &["bugs", "compat", "limits", "node_meta"];
-/// The exception that the README states: a layer, and the modules above it that it may use.
-const EXCEPTION: (&str, &[&str]) =
-    ("shard/routing", &["shard/clients/pending_acks", "shard/clients/replies", "shard/clients/session"]);
 
 /// Checks every source file that belongs to a layer.
 pub(crate) fn check(sources: &[Source]) -> Vec<Finding> {
@@ -21,26 +18,39 @@ pub(crate) fn check(sources: &[Source]) -> Vec<Finding> {
     sources.iter().flat_map(|source| check_file(source, &layers)).collect()
 }
 
-/// The directories in the table whose first column is `layer`, from top to bottom.
-fn layers(readme: &str) -> Vec<&str> {
-    let rows = readme.lines().skip_while(|line| !line.starts_with("| layer |"));
-    let cells = rows.map_while(|line| line.split('|').nth(1));
-    cells.filter_map(|cell| Some(cell.split('`').nth(1)?.trim_end_matches('/'))).collect()
+/// A module that the table names, and its row. Row 0 is the top layer.
+#[derive(Clone, Copy)]
+struct Layer<'a> {
+    module: &'a str,
+    row: usize,
 }
 
-fn check_file(source: &Source, layers: &[&str]) -> Vec<Finding> {
+/// The modules in the table whose first column is `layer`.
+fn layers(readme: &str) -> Vec<Layer<'_>> {
+    let rows = readme.lines().skip_while(|line| !line.starts_with("| layer |"));
+    let cells = rows.map_while(|line| line.split('|').nth(1));
+    let mut layers = Vec::new();
+    for (row, cell) in cells.enumerate() {
+        let modules = cell.split('`').skip(1).step_by(2);
+        layers.extend(modules.map(|module| Layer { module: module.trim_end_matches('/'), row }));
+    }
+    layers
+}
+
+fn check_file(source: &Source, layers: &[Layer<'_>]) -> Vec<Finding> {
     let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix(".rs")).unwrap_or_default();
-    let is_test = module.split('/').any(|name| name == "tests");
-    let Some(own) = layer_of(module, layers).filter(|_| !is_test) else { return Vec::new() };
+    if module.split('/').any(|name| name == "tests") {
+        return Vec::new();
+    }
+    let Some(own) = layer_of(module, layers) else { return Vec::new() };
     let mut findings = Vec::new();
     for (line, used) in used_paths(&source.text, module) {
-        let is_among = |modules: &[&str]| modules.iter().any(|module| is_within(&used, module));
-        if is_among(UNLAYERED) || (layers[own] == EXCEPTION.0 && is_among(EXCEPTION.1)) {
+        if UNLAYERED.iter().any(|module| is_within(&used, module)) {
             continue;
         }
         let what = match layer_of(&used, layers) {
-            Some(layer) if layer >= own || is_within(layers[own], layers[layer]) => continue,
-            Some(layer) => format!("{} uses {}, which is above it in {README}", layers[own], layers[layer]),
+            Some(layer) if layer.row >= own.row => continue,
+            Some(layer) => format!("{} uses {}, which is above it in {README}", own.module, layer.module),
             None => format!("crate::{} is in no layer of {README}", used.replace('/', "::")),
         };
         findings.push(Finding::new(&source.path, line, what));
@@ -49,9 +59,9 @@ fn check_file(source: &Source, layers: &[&str]) -> Vec<Finding> {
     findings
 }
 
-/// The row of the innermost layer that contains a path.
-fn layer_of(path: &str, layers: &[&str]) -> Option<usize> {
-    (0..layers.len()).filter(|row| is_within(path, layers[*row])).max_by_key(|row| layers[*row].len())
+/// The innermost module of the table that contains a path.
+fn layer_of<'a>(path: &str, layers: &[Layer<'a>]) -> Option<Layer<'a>> {
+    layers.iter().copied().filter(|layer| is_within(path, layer.module)).max_by_key(|layer| layer.module.len())
 }
 
 fn is_within(path: &str, module: &str) -> bool {
@@ -65,7 +75,8 @@ fn used_paths(text: &str, module: &str) -> Vec<(usize, String)> {
     let module: Vec<&str> = module.split('/').collect();
     let mut found = Vec::new();
     for (start, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
-        if !code[..start].ends_with(|letter| is_in_name(letter) || letter == ':') {
+        let is_visibility = code[..start].ends_with("pub(in ");
+        if !is_visibility && !code[..start].ends_with(|letter| is_in_name(letter) || letter == ':') {
             let line = code[..start].matches('\n').count() + 1;
             read_tree(&code[start..], module.clone(), &mut |path| found.push((line, path)));
         }

@@ -66,12 +66,15 @@ fn a_layer_uses_only_layers_below_it_in_the_table() {
         let readme = source("src/README.md", &format!("| layer | what |\n|---|---|\n{rows}\n| `crate/` | text |\n"));
         layering::check(&[readme, source(path, text)]).into_iter().map(|finding| finding.line).collect()
     };
-    let layers = ["boot", "shard", "shard/clients", "shard/execution", "node"];
+    let layers = ["boot", "shard", "shard/clients", "shard/execution", "shard/core`, `shard/execution/request", "node"];
     for (path, text) in [
         ("src/node.rs", "use crate::boot::Start;"),
         ("src/node/http.rs", "fn f() { super::super::shard::run() }"),
         ("src/shard.rs", "use crate::{\n    node::{self, A as B, c::*},\n    boot::Start,\n};"),
         ("src/shard/execution.rs", "use super::{core::Core, clients::Clients};"),
+        ("src/shard/execution.rs", "use super::Shard;"),
+        ("src/shard/core.rs", "use super::tracking::Notice;"),
+        ("src/shard/execution/request.rs", "use super::key_queue::QueueId;"),
         ("src/node.rs", "use crate::alias_in_compat::Thing;"),
     ] {
         assert_eq!(found(&layers, path, text), [1], "{path}: {text}");
@@ -80,6 +83,7 @@ fn a_layer_uses_only_layers_below_it_in_the_table() {
         ("src/boot.rs", "use crate::{limits, node::Node, shard::clients::Clients};"),
         ("src/shard/clients/input.rs", "use super::*;\nuse crate::shard::{core::Core, execution::Reply};"),
         ("src/node.rs", "/// [`crate::boot`]\n#[cfg(test)]\nmod tests {\n    use crate::boot;\n}"),
+        ("src/shard/core.rs", "use super::execution::request::ReplyTo;\npub(in crate::shard) struct A;"),
         ("src/node/tests/http.rs", "use crate::boot;"),
         ("src/crates/node_meta/file.rs", "use crate::boot;"),
     ] {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use annulus_engine::Commit;
 
-use super::core::Core;
+use super::Core;
 use crate::commands::events::EventLog;
 use crate::config::{Config, EventClasses};
 use crate::node::shared::event_queue::{self, Events, UncommittedBytes};
@@ -24,23 +24,23 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(in crate::shard) fn new(config: &Config) -> Self {
         Self { bytes_max: event_queue::bytes_max(config), ..Self::default() }
     }
 
     /// A log whose events count in [`Self::bytes`] while their writes are in flight.
-    pub(super) fn new_log(&self, classes: EventClasses) -> EventLog {
+    pub(in crate::shard) fn new_log(&self, classes: EventClasses) -> EventLog {
         EventLog::new(classes, self.bytes_max, self.uncommitted.clone())
     }
 
     /// The memory of this core's events that are not in the node's queue yet.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::shard) fn bytes(&self) -> usize {
         self.bytes + self.uncommitted.get()
     }
 
     /// Takes the events of a write that has succeeded, or does once the log write `after` is durable.
     #[inline]
-    pub(super) fn commit(&mut self, after: Option<Commit>, events: Events) {
+    pub(in crate::shard) fn commit(&mut self, after: Option<Commit>, events: Events) {
         if !events.is_empty() {
             self.push(after, events);
         }
@@ -59,12 +59,12 @@ impl Notifier {
     }
 
     /// The number of events that have found no room since the last call.
-    pub(super) fn take_dropped(&mut self) -> u64 {
+    pub(in crate::shard) fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
 
     /// Releases the events of a log write, or drops them if it has failed.
-    pub(super) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
+    pub(in crate::shard) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
         self.has_ready |= !self.pending.is_empty();
         self.pending.retain_mut(|(after, _)| {
             after.take_if(|commit| commit.instance == ended.instance && *commit <= ended).is_none() || is_durable
@@ -72,12 +72,12 @@ impl Notifier {
     }
 
     #[inline]
-    pub(super) fn has_ready(&self) -> bool {
+    pub(in crate::shard) fn has_ready(&self) -> bool {
         self.has_ready
     }
 
     /// Takes the events that wait neither for the log nor for an earlier event of their key.
-    pub(super) fn take_ready(&mut self) -> Events {
+    pub(in crate::shard) fn take_ready(&mut self) -> Events {
         self.has_ready = false;
         let end = self.pending.iter().rposition(|(after, _)| after.is_none()).map_or(0, |last| last + 1);
         let (mut ready, mut waiting_keys) = (Events::default(), BTreeSet::<&[u8]>::new());
@@ -97,7 +97,7 @@ impl Notifier {
 
 impl Core {
     /// An event that no handler records; none if its class is off.
-    pub(super) fn event(&self, class: EventClasses, name: &str, key: &[u8]) -> Events {
+    pub(in crate::shard) fn event(&self, class: EventClasses, name: &str, key: &[u8]) -> Events {
         let mut log = self.collections.events.with_same_settings();
         log.record(class, name, key);
         log.take()

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::execution::request::ReplyTo;
 use crate::limits;
 use crate::node::shared::memory_budget::{MemoryBudget, Reservation};
+use crate::shard::execution::request::ReplyTo;
 
 /// A reply is copied on its way to the client's buffer.
-pub(super) const REPLY_COPIES: usize = 2;
+pub(in crate::shard) const REPLY_COPIES: usize = 2;
 
 /// A value counts towards a burst if it has at least the large size divided by this number, which is 1 KiB.
 const MEDIUM_SHARE: usize = 32;
@@ -31,34 +31,34 @@ struct Burst {
 type CommandId = (u16, u64);
 
 #[derive(Debug)]
-pub(super) struct CommandMemory {
-    pub(super) reservation: Reservation,
+pub(in crate::shard) struct CommandMemory {
+    pub(in crate::shard) reservation: Reservation,
     /// The most that any run of the command has needed.
-    pub(super) needed_bytes: usize,
+    pub(in crate::shard) needed_bytes: usize,
     /// It is in the budget's queue.
-    pub(super) is_queued: bool,
+    pub(in crate::shard) is_queued: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Reservations {
+pub(in crate::shard) struct Reservations {
     budget: Arc<MemoryBudget>,
     core: u16,
     /// Smaller values and replies need a reservation only in a burst.
-    pub(super) large_bytes: usize,
+    pub(in crate::shard) large_bytes: usize,
     burst: Burst,
     commands: BTreeMap<CommandId, CommandMemory>,
     /// The tickets of the waiters that are not yet in the budget's queue.
-    pub(super) held: Vec<u32>,
+    pub(in crate::shard) held: Vec<u32>,
     /// The reservations of this iteration's replies, each with the client's core.
-    pub(super) answered: Vec<(u16, Reservation)>,
+    pub(in crate::shard) answered: Vec<(u16, Reservation)>,
     /// This core's shares of the budget's sums.
-    pub(super) unread_share: usize,
-    pub(super) stored_share: usize,
-    pub(super) gathered_share: usize,
+    pub(in crate::shard) unread_share: usize,
+    pub(in crate::shard) stored_share: usize,
+    pub(in crate::shard) gathered_share: usize,
 }
 
 impl Reservations {
-    pub(super) fn new(budget: &Arc<MemoryBudget>, core: u16) -> Self {
+    pub(in crate::shard) fn new(budget: &Arc<MemoryBudget>, core: u16) -> Self {
         Self {
             budget: Arc::clone(budget),
             core,
@@ -82,18 +82,18 @@ impl Reservations {
         }
     }
 
-    pub(super) fn of(&mut self, to: ReplyTo) -> Option<&mut CommandMemory> {
+    pub(in crate::shard) fn of(&mut self, to: ReplyTo) -> Option<&mut CommandMemory> {
         self.commands.get_mut(&self.id_of(to)?)
     }
 
     #[inline(always)]
-    pub(super) fn is_large(&self, bytes: usize) -> bool {
+    pub(in crate::shard) fn is_large(&self, bytes: usize) -> bool {
         bytes >= self.large_bytes
     }
 
     /// Reserves memory for some copies of a value or a reply. Returns false if the command has to wait; it then holds none.
     #[inline(always)]
-    pub(super) fn try_reserve(&mut self, to: ReplyTo, bytes: usize, copies: usize) -> bool {
+    pub(in crate::shard) fn try_reserve(&mut self, to: ReplyTo, bytes: usize, copies: usize) -> bool {
         !self.is_large(bytes * MEDIUM_SHARE) || self.try_reserve_medium(to, bytes, copies)
     }
 
@@ -126,7 +126,7 @@ impl Reservations {
 
     /// The bytes that this core has just served, or has to serve, for the burst to which a reply belongs.
     #[inline]
-    pub(super) fn burst_bytes(&self, to: ReplyTo) -> Option<usize> {
+    pub(in crate::shard) fn burst_bytes(&self, to: ReplyTo) -> Option<usize> {
         let is_burst =
             self.is_large(self.burst.bytes / BURST_SIZES) && self.burst.origin == (self.core, to.token() >> 32);
         is_burst.then_some(self.burst.bytes)
@@ -134,13 +134,13 @@ impl Reservations {
 
     /// Runs after each event-loop iteration.
     #[inline]
-    pub(super) fn end_burst(&mut self) {
+    pub(in crate::shard) fn end_burst(&mut self) {
         self.burst.bytes = 0;
     }
 
     /// Reserves as much as the command's earlier runs have needed.
     #[inline]
-    pub(super) fn try_renew(&mut self, to: ReplyTo) -> bool {
+    pub(in crate::shard) fn try_renew(&mut self, to: ReplyTo) -> bool {
         let has_room = self.commands.is_empty()
             || self.of(to).is_none_or(|memory| memory.reservation.try_grow(memory.needed_bytes));
         if !has_room {
@@ -150,7 +150,12 @@ impl Reservations {
     }
 
     /// Gives a waiter its grant, and what it does not need to the commands that repeat it.
-    pub(super) fn grant(&mut self, to: ReplyTo, repetitions: impl Iterator<Item = ReplyTo>, mut grant: Reservation) {
+    pub(in crate::shard) fn grant(
+        &mut self,
+        to: ReplyTo,
+        repetitions: impl Iterator<Item = ReplyTo>,
+        mut grant: Reservation,
+    ) {
         let needed_bytes = self.of(to).expect("it has no reply yet").needed_bytes;
         for repetition in repetitions.take((grant.bytes() / needed_bytes).saturating_sub(1)) {
             let mut reservation = Reservation::empty(&self.budget);
@@ -163,21 +168,21 @@ impl Reservations {
     }
 
     /// Takes the memory that was just refused, for a reply that cannot be made again.
-    pub(super) fn overdraw(&mut self, to: ReplyTo) {
+    pub(in crate::shard) fn overdraw(&mut self, to: ReplyTo) {
         if let Some(memory) = self.of(to) {
             memory.reservation.set(memory.needed_bytes);
         }
     }
 
     /// Frees the memory of a command that may now wait for other commands.
-    pub(super) fn give_back(&mut self, to: ReplyTo) {
+    pub(in crate::shard) fn give_back(&mut self, to: ReplyTo) {
         if let Some(memory) = self.of(to) {
             memory.reservation.set(0);
         }
     }
 
     /// Ends the account of a command that begins anew, or goes on as a transaction.
-    pub(super) fn forget(&mut self, to: ReplyTo) {
+    pub(in crate::shard) fn forget(&mut self, to: ReplyTo) {
         if let Some(id) = self.id_of(to) {
             self.commands.remove(&id);
         }
@@ -185,7 +190,7 @@ impl Reservations {
 
     /// Ends a command whose reply has at most these bytes.
     #[inline(always)]
-    pub(super) fn end(&mut self, to: ReplyTo, reply_bytes: usize) {
+    pub(in crate::shard) fn end(&mut self, to: ReplyTo, reply_bytes: usize) {
         if !self.commands.is_empty() {
             self.end_large(to, reply_bytes);
         }

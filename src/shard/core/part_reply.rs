@@ -1,9 +1,21 @@
-//! The replies that a core expects to the parts of a command. Another node's reply is checked, because that node may run
+//! The replies to the parts of a command that run on other cores. Another node's reply is checked, because that node may run
 //! another version or have a bug.
 
 use annulus_net::resp::reader::{array_items, read_bulk, read_integer, reply_end};
 
 use crate::node::view::coverage::{CursorForm, Position};
+
+/// Appends a message for `Channel::Reply`.
+pub fn encode_reply(out: &mut Vec<u8>, token: u64, reply: &[u8]) {
+    out.extend_from_slice(&token.to_le_bytes());
+    out.extend_from_slice(reply);
+}
+
+/// Splits a message into token and reply; `None` if it is malformed. The reply is not validated.
+pub fn decode_reply(message: &[u8]) -> Option<(u64, &[u8])> {
+    let (token, reply) = message.split_first_chunk()?;
+    Some((u64::from_le_bytes(*token), reply))
+}
 
 /// The expected kind of a reply, unless it is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

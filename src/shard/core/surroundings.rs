@@ -53,7 +53,7 @@ impl Surroundings {
     }
 
     /// Tells handlers what the members support. The next tick brings the cluster time.
-    pub(super) fn configure(&self, collections: &mut CollectionState) {
+    pub(in crate::shard) fn configure(&self, collections: &mut CollectionState) {
         let lacks = |feature| !self.is_standalone() && !self.view.routes.supports(feature);
         collections.refuses_streams = lacks(Feature::Streams);
         collections.field_expiry = ExpiryContext {
@@ -62,7 +62,7 @@ impl Surroundings {
         };
     }
 
-    pub(super) fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
+    pub(in crate::shard) fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
         let is_standalone = view.is_standalone();
         let coverage = (!is_standalone).then(|| OwnCoverage::of(&view, map, core));
         let configured = config.quorums_at(view.wanted);
@@ -99,7 +99,7 @@ impl Surroundings {
 
     /// Whether this node is a replica of a partition.
     #[inline]
-    pub(super) fn is_replica(&self, partition: u16) -> bool {
+    pub(in crate::shard) fn is_replica(&self, partition: u16) -> bool {
         self.view.routes.owners(partition).contains(&self.view.own)
     }
 

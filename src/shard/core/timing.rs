@@ -15,7 +15,7 @@ use crate::node::telemetry::metrics::CoreCounts;
 const RECEIVES_MAX: usize = 64;
 
 /// The arrival time of a request that is left out.
-pub(super) const UNTIMED: u64 = u64::MAX;
+pub(in crate::shard) const UNTIMED: u64 = u64::MAX;
 
 /// Requests whose replies are ready, in batches of one arrival time.
 #[derive(Debug, Default)]
