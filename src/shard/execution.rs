@@ -17,8 +17,11 @@ mod batch;
 mod cart_cache;
 mod conflict;
 mod deferred;
+mod doubt;
+pub(super) mod engine_key;
 pub(super) mod escalation;
 mod executor;
+mod flushall;
 mod folds;
 mod growth;
 mod inspection;
@@ -29,7 +32,10 @@ mod merging;
 mod object;
 mod operations;
 pub mod own_writes;
+mod owned_key;
 mod paxos;
+mod proposer_ids;
+mod protocol_requests;
 mod purge;
 mod quorum;
 mod range;
@@ -58,13 +64,12 @@ pub(super) mod worker;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::rc::Rc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine as engine;
-use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
+use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadPlan};
 use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
@@ -81,10 +86,10 @@ use cart_cache::CartCache;
 use escalation::Escalations;
 use folds::Folds;
 use key_queue::KeyQueues;
-use merging::ProposerIds;
 use operations::Operations;
 use own_writes::OwnWrites;
-use purge::Purge;
+use proposer_ids::ProposerIds;
+use purge::{FlushPause, Purge};
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
@@ -96,8 +101,7 @@ use waiting::CommitWaiters;
 use watches::Watches;
 use worker::Worker;
 
-/// The result of reading a command's record from disk.
-pub type Fetched = Result<Rc<Record>, ReadError>;
+pub use engine_key::Fetched;
 
 /// The reply of a command whose log write failed.
 const FAILED_WRITE: &[u8] =
@@ -218,6 +222,7 @@ pub struct Execution<D: Disk> {
     pub(super) transactions: transaction::Transactions,
     pub(super) worker: Worker,
     pub(super) observers: Observers,
+    flush_pause: FlushPause,
     proposer_ids: ProposerIds,
     removals: removals::RemovalChecks,
     pub(super) commits: CommitWaiters,
@@ -258,6 +263,7 @@ impl<D: Disk> Execution<D> {
             trees,
             transactions: transaction::Transactions::new(core, life.session),
             observers: Observers::default(),
+            flush_pause: FlushPause::default(),
             proposer_ids: ProposerIds::default(),
             removals: removals::RemovalChecks::default(),
             worker: Worker::new(),

@@ -7,7 +7,7 @@ use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::paxos::acceptor::{are_enough, promises_needed};
 use annulus_cluster::placement::route::Routes;
 
-use super::quorum::{reachable_replicas, read_quorum};
+use super::protocol_requests::{reachable_replicas, read_quorum};
 use super::request::Target;
 use super::suspects::request_options;
 use crate::node::view::cluster_view::ClusterView;

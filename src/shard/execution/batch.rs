@@ -23,15 +23,14 @@ use annulus_object::{Dot, Fullness};
 
 use super::Observers;
 use super::deferred::fold_into_tree;
+use super::engine_key::EngineKey;
 use super::growth::GrowthCheck;
 use super::long_command::LongCommand;
-use super::memory_waiters::discard_reply;
 use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
-use super::request::{ReplyBytes, ReplyTo, Request};
-use super::standalone::EngineKey;
-use super::task::{Job, Task};
+use super::request::{ReplyBytes, ReplyTo, Request, discard_reply};
+use super::task::{CommitMode, Job, Task};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
 use crate::commands::blocking;
@@ -56,20 +55,6 @@ const RUNS_PER_LEASE: u16 = 4;
 /// Each round sends and stores a tree's whole root, so the batch of a large one runs for longer.
 const LARGE_ROOT_BYTES: usize = 8 << 10;
 const LARGE_ROOT_RUNS: Duration = Duration::from_millis(5);
-
-/// How a batch loads and commits its key. Each mode of a cluster also serves the tasks of those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum CommitMode {
-    /// The engine of a standalone node.
-    Local,
-    /// R replicas. The batch only reads.
-    QuorumRead,
-    /// R and W replicas, while no majority is reachable.
-    Quorum,
-    /// The same in a keyspace that merges: a hash or a set gets a deferred write.
-    Deferred,
-    Paxos,
-}
 
 /// What a batch waits for. Its first command has had no effect.
 pub(super) enum Missing {

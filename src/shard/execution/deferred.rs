@@ -6,15 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_object::keyspace::Policy;
+use annulus_cluster::placement::route::Routes;
+use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::field_expiry::{ExpirySummary, key_expiry_ms};
-use annulus_object::value::or_map::{Changes, Edits, ExpiryEffect, OrMap, Update};
+use annulus_object::value::or_map::{self, Changes, Edits, ExpiryEffect, OrMap, Update};
 use annulus_object::value::tree::Missing;
 use annulus_object::value::{self, Collection, Receipts};
 use annulus_object::{Dot, SiblingRef};
 
-use super::merging::{in_cluster_format, random_id};
 use super::object::ReadObject;
 use super::receipts::kept_until_ms;
 use crate::commands::call::Stop;
@@ -167,4 +168,29 @@ fn set_expiry_effect(changes: &mut Changes<'_>, object: &ReadObject<'_>, default
     // The other side may extend the collection's expiry, and a removal or an earlier expiry has to last as long.
     let lasts = changes.counts().1 > 0 || changes.expiry_effect != ExpiryEffect::Keeps && object.shown().is_some();
     if lasts { 0 } else { changes.expires_at_ms }
+}
+
+#[inline]
+pub(super) fn is_cart(core: &Core, policy: &Policy) -> bool {
+    policy.conflicts == Conflicts::Merge && !core.cluster.is_standalone()
+}
+
+pub(super) fn random_id(core: &mut Core) -> u64 {
+    core.next_random() ^ core.cluster.view.own.raw()
+}
+
+/// The map in the newest format that all members read.
+pub(super) fn in_cluster_format<'a>(core: &Core, mut map: OrMap<'a>) -> OrMap<'a> {
+    if core.cluster.view.routes.supports(Feature::CumulativeWrites) {
+        map.make_cumulative();
+    }
+    map
+}
+
+/// Whether a key needs its versions whatever its keyspace's policy is now.
+#[inline]
+pub(super) fn has_versions(object: &ReadObject<'_>) -> bool {
+    object.collection().is_some_and(|old| or_map::has_versions(&old))
+        || object.needs_fold()
+        || object.next_collection().is_some()
 }

@@ -12,10 +12,10 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
-use super::batch::{CommitMode, Missing, run_handler};
-use super::key_queue::{Mode, Position, Waiting};
+use super::batch::{Missing, run_handler};
+use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
-use super::task::Task;
+use super::task::{CommitMode, Task};
 use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;
 use super::{Answers, Execution, Fetched, escalation};
@@ -26,15 +26,6 @@ use crate::config::EventClasses;
 use crate::limits;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::shard::core::Core;
-
-/// Why a command cannot start now. It has had no effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Blocked {
-    /// An earlier command of its connection on its key has not ended.
-    Behind,
-    /// The engine's buffers are full, or too many requests are in flight.
-    NoRoom,
-}
 
 #[inline]
 fn count_use(usage: &mut KeyspaceUsage, request: &Request<'_>) {

@@ -16,7 +16,7 @@ use annulus_object::value::{self, or_map};
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
 use super::object::{ReadObject, without_evicted, without_flushed};
-use super::quorum::reachable_replicas;
+use super::protocol_requests::reachable_replicas;
 use super::task::Job;
 use super::{Execution, Fetched, Reading};
 use crate::node::telemetry::metrics::Metric;

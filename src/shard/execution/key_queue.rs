@@ -218,3 +218,12 @@ impl KeyQueues {
         self.ready.push_back(id);
     }
 }
+
+/// Why a command cannot start now. It has had no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blocked {
+    /// An earlier command of its connection on its key has not ended.
+    Behind,
+    /// The engine's buffers are full, or too many requests are in flight.
+    NoRoom,
+}

@@ -9,11 +9,9 @@ use std::collections::BTreeSet;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Key};
 
-use super::batch::CommitMode;
-use super::executor::Blocked;
-use super::key_queue::{Mode, Position, Waiting};
+use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
-use super::task::{Job, Task};
+use super::task::{CommitMode, Job, Task};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
 use crate::commands::unit;
@@ -57,13 +55,6 @@ fn place_of(to: ReplyTo) -> Place {
 fn sort_repeated_reads(tasks: &mut [Task]) {
     let count = tasks.iter().take_while(|task| task.read_number.is_some()).count();
     tasks[..count].sort_by_key(|task| task.read_number);
-}
-
-/// Removes a reply that has found no room, and frees its memory.
-#[cold]
-pub(super) fn discard_reply(out: &mut Vec<u8>, start: usize) {
-    out.truncate(start);
-    out.shrink_to(2 * start);
 }
 
 impl<D: Disk> Execution<D> {

@@ -3,68 +3,19 @@
 //!
 //! Invariant: a delete keeps the marks of runs. Only a value of another kind replaces them (rule D8).
 
-use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::value::field_expiry::key_expiry_ms;
-use annulus_object::value::or_map::{self, Edits, OrMap, Update};
+use annulus_object::value::or_map::{Edits, OrMap, Update};
 use annulus_object::value::{self, Collection};
 
 use super::Execution;
+use super::deferred::{in_cluster_format, random_id};
 use super::object::ReadObject;
 use super::paxos::{Round, WriteSet};
+use super::proposer_ids::WriteId;
 use crate::commands::draft::{Change, NewValue};
 use crate::shard::core::Core;
-
-/// A core has so many proposer ids, so that a write in doubt begins new totals in few other keys.
-const PROPOSER_IDS: usize = 256;
-
-/// The identity of a write's additions. A new attempt keeps it, because a deferred removal may have seen an earlier one.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct WriteId {
-    tag: u128,
-    proposer: u64,
-}
-
-/// The ids under which a core adds to running totals (rule D9), by the hash of the key. They are random, and new after
-/// each start.
-#[derive(Debug, Default)]
-pub(super) struct ProposerIds(Vec<Option<u64>>);
-
-impl ProposerIds {
-    fn of(&mut self, hash: u128) -> &mut Option<u64> {
-        self.0.resize(PROPOSER_IDS, None);
-        &mut self.0[hash as usize % PROPOSER_IDS]
-    }
-
-    /// A write of this key is in doubt.
-    pub(super) fn retire(&mut self, hash: u128) {
-        if !mutated(Mutation::ProposerIdKeptAfterDoubt) {
-            *self.of(hash) = None;
-        }
-    }
-}
-
-pub(super) fn random_id(core: &mut Core) -> u64 {
-    core.next_random() ^ core.cluster.view.own.raw()
-}
-
-/// The map in the newest format that all members read.
-pub(super) fn in_cluster_format<'a>(core: &Core, mut map: OrMap<'a>) -> OrMap<'a> {
-    if core.cluster.view.routes.supports(Feature::CumulativeWrites) {
-        map.make_cumulative();
-    }
-    map
-}
-
-/// Whether a key needs its versions whatever its keyspace's policy is now.
-#[inline]
-pub(super) fn has_versions(object: &ReadObject<'_>) -> bool {
-    object.collection().is_some_and(|old| or_map::has_versions(&old))
-        || object.needs_fold()
-        || object.next_collection().is_some()
-}
 
 /// Rewrites a change that would leave the map behind as one that sets a collection.
 fn expand(write_set: &mut WriteSet, object: &ReadObject<'_>, map: &OrMap<'_>) {
@@ -108,7 +59,7 @@ impl<D: Disk> Execution<D> {
         };
         let id = round.doubt.as_ref().and_then(|doubt| doubt.write_id).unwrap_or_else(|| WriteId {
             tag: map.new_tag(now_ms, random_id(core)),
-            proposer: *self.proposer_ids.of(round.hash).get_or_insert_with(|| random_id(core)),
+            proposer: self.proposer_ids.get_or_insert(round.hash, || random_id(core)),
         });
         round.write_id = Some(id);
         let default_expiry_ms = round.target().policy.default_expiry_ms(core.now.unix_ms);

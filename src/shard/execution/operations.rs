@@ -7,14 +7,15 @@ use annulus_net::resp::Protocol;
 use annulus_object::keyspace::Policy;
 use annulus_object::{KeyMap, Write};
 
+use super::deferred::is_cart;
 use super::own_writes::OwnWrite;
+use super::owned_key::OwnedKey;
 use super::paxos::{LoneWrite, Round};
-use super::quorum::quorum;
-use super::read_your_writes::is_cart;
+use super::protocol_requests::quorum;
 use super::removals::RemovedKey;
 use super::request::{Parked, ReplyBytes, ReplyTo, Target};
 use super::transaction::TransactionRequest;
-use super::trees::{OwnedKey, RecordOperation};
+use super::trees::RecordOperation;
 use super::window::{AdmissionWindow, RequestClass};
 use crate::commands::consistency::{ClientOptions, Consistency};
 use crate::commands::table::Row;

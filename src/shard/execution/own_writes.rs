@@ -11,10 +11,15 @@
 //! Invariant: every entry is in one chain and in the list. Once the cache is full, only carts allocate.
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Reach;
 use annulus_object::Dot;
 use smallvec::SmallVec;
 
+use super::object::ReadObject;
+use super::request::ReplyBytes;
+use crate::commands::dynamo;
 use crate::limits;
+use crate::shard::core::Core;
 
 /// Entries of one core: 1 MiB.
 const ENTRIES_MAX: usize = 16_384;
@@ -255,6 +260,37 @@ impl OwnWrites {
             NONE => self.oldest = number,
             before => self.entries[before as usize].newer = number,
         }
+    }
+}
+
+/// An acknowledged write.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Written<'a> {
+    pub(super) own: OwnWrite,
+    /// The encoded context for the client's next write.
+    pub(super) context: &'a [u8],
+}
+
+impl Written<'_> {
+    /// A reply with the write's context before it, as an attribute.
+    pub(super) fn with_attribute(&self, hash: u128, reply: &[u8]) -> ReplyBytes {
+        let mut out = Vec::new();
+        dynamo::write_written_attribute(&mut out, (self.own.dot, self.own.has_no_siblings, self.context), hash);
+        out.extend_from_slice(reply);
+        ReplyBytes::from_vec(out)
+    }
+}
+
+/// Whether a read shows a state from before its connection's last write. That happens when fallbacks hold the write or
+/// have answered the read, or when R + W is not above N.
+pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reach, own: OwnWrite) -> bool {
+    let now_ms = core.now.unix_ms;
+    if object.covers(own.dot) || checked_until_ms(own.dot) <= now_ms {
+        return false;
+    }
+    match object.shown() {
+        Some(shown) => shown.dot < own.dot,
+        None => reach != Reach::Owners && own.is_live(now_ms) && object.latest() < Some(own.dot),
     }
 }
 

@@ -45,22 +45,24 @@ pub(super) use self::lone_write::LoneWrite;
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
-use super::batch::{Batch, CommitMode, Missing};
+use super::batch::{Batch, Missing};
 use super::conflict::Conflict;
-use super::merging::{WriteId, has_versions};
+use super::deferred::has_versions;
+use super::doubt::Doubt;
+use super::engine_key::EngineKey;
 use super::object::ReadObject;
 use super::operations::WriteFacts;
-use super::own_writes::OwnWrite;
-use super::quorum::{Written, get_request, read_quorum};
-use super::read_your_writes::misses_own_write;
-use super::receipts::Doubt;
+use super::own_writes::{OwnWrite, Written, misses_own_write};
+use super::owned_key::OwnedKey;
+use super::proposer_ids::WriteId;
+use super::protocol_requests::{get_request, read_quorum};
+use super::receipts::receipts_of;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
-use super::standalone::EngineKey;
 use super::suspects::may_read_sloppily;
-use super::task::{Job, Origin, Task, take_batch};
+use super::task::{CommitMode, Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
 use super::transaction::CleanupWaiter;
-use super::trees::{OwnedKey, PendingCheckpoint, UnfinishedReply};
+use super::trees::{PendingCheckpoint, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
@@ -434,7 +436,8 @@ impl<D: Disk> Execution<D> {
             round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
         }
         if let Some(doubt) = &round.doubt {
-            let outcome = doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
+            let outcome =
+                doubt.settle(&receipts_of(self.engine(), core, partition, &object), &mut round.tasks, core.now_us());
             if outcome == value::Outcome::Unknown {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);

@@ -11,15 +11,13 @@
 use std::collections::BTreeMap;
 
 use annulus_cluster::control_plane::membership::Stamp;
-use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Disk, Key};
+use annulus_engine::Key;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::tree::InternalName;
 use annulus_object::{Clock, ObjectView};
 
-use super::Execution;
-use super::task::Job;
+use super::owned_key::OwnedKey;
 use crate::limits;
 use crate::shard::core::Core;
 
@@ -31,8 +29,6 @@ const WAIT_US: u64 = 2_000_000;
 const NOTED_BYTES_MAX: usize = 32 << 20;
 /// Bytes that a recorded key takes in addition to its name.
 const ENTRY_BYTES: usize = 96;
-/// Maximum number of purges in flight per core.
-const IN_FLIGHT_MAX: usize = 512;
 
 /// A key whose value is older than its version.
 #[derive(Debug)]
@@ -40,6 +36,32 @@ struct Rewritten {
     name: Box<[u8]>,
     partition: u16,
     birth: Clock,
+}
+
+/// The pause of a member's transactions, from the proposal of a FLUSHALL until it is withdrawn, or all cores of this node
+/// have carried it out (rule TX20).
+#[derive(Debug, Default)]
+pub(super) struct FlushPause {
+    /// The newest proposal, and the latest end of its pause.
+    proposal: Option<Stamp>,
+    until_us: Option<u64>,
+}
+
+impl FlushPause {
+    /// Whether transactions are paused now; `None` if they were not paused before either.
+    pub(super) fn update(&mut self, core: &Core) -> Option<bool> {
+        let view = &core.cluster.view;
+        let is_new = std::mem::replace(&mut self.proposal, view.question) != view.question;
+        if is_new && !core.cluster.is_standalone() && !mutated(Mutation::TransactionsDuringFlush) {
+            self.until_us = Some(core.now_us() + limits::FLUSH_PAUSE_US);
+        }
+        let is_paused =
+            core.now_us() < self.until_us? && (view.has_open_flush || core.node.flushes.of_node().gone < view.dead);
+        if !is_paused {
+            self.until_us = None;
+        }
+        Some(is_paused)
+    }
 }
 
 /// The keys that were rewritten during a FLUSHALL and await their purge.
@@ -54,9 +76,6 @@ pub(super) struct Purge {
     /// By the key's hash.
     keys: BTreeMap<u128, Rewritten>,
     bytes: usize,
-    /// The newest proposal of a FLUSHALL, and the latest end of the pause of transactions for it.
-    proposal: Option<Stamp>,
-    paused_until_us: Option<u64>,
 }
 
 /// Whether a name is that of a page or an anchor.
@@ -87,74 +106,53 @@ impl Purge {
             noted.birth = noted.birth.min(birth);
         }
     }
-}
 
-impl<D: Disk> Execution<D> {
-    /// Pauses a member's transactions from the proposal of a FLUSHALL until it is withdrawn, or all cores of this node
-    /// have carried it out (rule TX20). Returns whether the acknowledgement has to wait for a batch.
-    pub(in crate::shard) fn pause_for_flush(&mut self, core: &Core) -> bool {
-        let (purge, view) = (&mut self.observers.purge, &core.cluster.view);
-        let is_new = std::mem::replace(&mut purge.proposal, view.question) != view.question;
-        if is_new && !core.cluster.is_standalone() && !mutated(Mutation::TransactionsDuringFlush) {
-            purge.paused_until_us = Some(core.now_us() + limits::FLUSH_PAUSE_US);
-        }
-        let Some(until_us) = purge.paused_until_us else { return false };
-        let is_paused =
-            core.now_us() < until_us && (view.has_open_flush || core.node.flushes.of_node().gone < view.dead);
-        purge.paused_until_us = is_paused.then_some(until_us);
-        self.transactions.pause(is_paused);
-        is_paused && self.transactions.has_batches()
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.watches_to == Clock::ZERO && self.keys.is_empty()
     }
 
     /// Starts recording rewrites, because a FLUSHALL has begun.
-    pub(in crate::shard) fn on_flush_begun(&mut self, core: &Core) {
-        (self.observers.purge.watches_to, self.observers.purge.since_us) = (Clock::MAX, core.now_us());
+    pub(super) fn on_flush_begun(&mut self, core: &Core) {
+        self.watches_to = Clock::MAX;
+        self.since_us = core.now_us();
     }
 
-    /// Whether this core has a key of a database other than 0, or has issued a ballot for one.
-    pub(in crate::shard) fn has_databases(&mut self) -> bool {
-        self.store.has_databases() || self.replication.shard().has_round_in_other_database()
-    }
-
-    /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.
-    pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
-        if marker > self.observers.purge.flushed_to {
-            let was_full = self.engine().fullness().is_some();
-            self.engine_mut().flush_to(marker);
-            if was_full {
-                // The tick reports the new room, so that the client's next write is not refused.
-                self.tell(core, Event::Tick);
-            }
-            let is_newest = core.cluster.view.question.is_none_or(|proposal| proposal.clock <= marker);
-            let watches_to = if is_newest { marker } else { Clock::MAX };
-            (self.observers.purge.watches_to, self.observers.purge.flushed_to, self.observers.purge.since_us) =
-                (watches_to, marker, core.now_us());
+    /// Takes the marker of a FLUSHALL. Returns whether it is new.
+    pub(super) fn on_marker(&mut self, core: &Core, marker: Clock) -> bool {
+        if marker <= self.flushed_to {
+            return false;
         }
-        self.continue_purge(core);
-        let is_done = self.observers.purge.keys.is_empty() && self.tasks.purges == 0;
-        is_done || core.now_us() >= self.observers.purge.since_us + WAIT_US
+        let is_newest = core.cluster.view.question.is_none_or(|proposal| proposal.clock <= marker);
+        self.watches_to = if is_newest { marker } else { Clock::MAX };
+        self.flushed_to = marker;
+        self.since_us = core.now_us();
+        true
     }
 
-    /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
-    #[inline]
-    pub(super) fn continue_purge(&mut self, core: &Core) {
-        if self.observers.purge.watches_to == Clock::ZERO && self.observers.purge.keys.is_empty() {
-            return;
+    /// Whether the reply of FLUSHALL still waits, while so many purges are in flight.
+    pub(super) fn delays_reply(&self, core: &Core, in_flight: usize) -> bool {
+        (!self.keys.is_empty() || in_flight > 0) && core.now_us() < self.since_us + WAIT_US
+    }
+
+    /// Takes the next key that this core has to purge. The recording stops when the FLUSHALL is long over or has failed.
+    pub(super) fn next_key(&mut self, core: &Core) -> Option<OwnedKey> {
+        let is_over = core.now_us() >= self.since_us + WATCH_US;
+        if self.watches_to == Clock::MAX && !is_over {
+            return None;
         }
-        let (is_decided, is_over) =
-            (self.observers.purge.watches_to != Clock::MAX, core.now_us() >= self.observers.purge.since_us + WATCH_US);
-        while (is_decided || is_over) && self.tasks.purges < IN_FLIGHT_MAX {
-            let Some((hash, noted)) = self.observers.purge.keys.pop_first() else { break };
-            self.observers.purge.bytes -= ENTRY_BYTES + noted.name.len();
+        while let Some((hash, noted)) = self.keys.pop_first() {
+            self.bytes -= ENTRY_BYTES + noted.name.len();
             // One replica is enough for a key. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
             let is_first = view.routes.owners(noted.partition).first() == Some(&view.own);
-            if noted.birth <= self.observers.purge.flushed_to && (is_first || is_internal(&noted.name)) {
-                self.propose_job(core, Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
+            if noted.birth <= self.flushed_to && (is_first || is_internal(&noted.name)) {
+                return Some(OwnedKey::of(&Key { bytes: &noted.name, partition: noted.partition, hash }));
             }
         }
-        if is_over && self.observers.purge.keys.is_empty() {
-            self.observers.purge.watches_to = Clock::ZERO;
+        if is_over {
+            self.watches_to = Clock::ZERO;
         }
+        None
     }
 }

@@ -7,32 +7,31 @@
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
 use annulus_cluster::base::feature::Feature;
-use annulus_cluster::base::ids::{ClientToken, NodeId};
-use annulus_cluster::base::limits::carrying_us;
+use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
-use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::Intent;
 use annulus_object::{Dot, Write, lww, value};
 
-use super::batch::{Batch, CommitMode, Missing};
+use super::batch::{Batch, Missing};
 use super::conflict::Conflict;
-use super::deferred::Folded;
+use super::deferred::{Folded, is_cart};
+use super::engine_key::EngineKey;
 use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
 use super::operations::{BlindWrite, CartRead, Operation, Purpose, Reader, WriteFacts};
-use super::own_writes::OwnWrite;
-use super::read_your_writes::{is_cart, misses_own_write};
+use super::own_writes::{OwnWrite, Written, misses_own_write};
+use super::owned_key::OwnedKey;
+use super::protocol_requests::{get_request, put_request};
 use super::request::{Parked, QueueId, Reply, ReplyBytes, ReplyTo, Request, Target};
-use super::standalone::EngineKey;
 use super::suspects::{may_read_sloppily, request_options};
-use super::task::Job;
+use super::task::{CommitMode, Job};
 use super::tracking::ReadVersion;
-use super::trees::OwnedKey;
+use super::watches::ReadPoint;
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Bounds, ClientOptions};
@@ -41,24 +40,6 @@ use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
 use crate::config::EventClasses;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
-
-/// An acknowledged write.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Written<'a> {
-    pub(super) own: OwnWrite,
-    /// The encoded context for the client's next write.
-    pub(super) context: &'a [u8],
-}
-
-impl Written<'_> {
-    /// A reply with the write's context before it, as an attribute.
-    pub(super) fn with_attribute(&self, hash: u128, reply: &[u8]) -> ReplyBytes {
-        let mut out = Vec::new();
-        dynamo::write_written_attribute(&mut out, (self.own.dot, self.own.has_no_siblings, self.context), hash);
-        out.extend_from_slice(reply);
-        ReplyBytes::from_vec(out)
-    }
-}
 
 impl<D: Disk> Execution<D> {
     /// The connection's last write of a key, unless a FLUSHALL has removed it.
@@ -346,7 +327,7 @@ impl<D: Disk> Execution<D> {
                 let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
                 let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].job, Job::Lock(_));
                 if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_standalone() {
-                    let read = self.read_point(core, partition, began_us);
+                    let read = ReadPoint::new(core, self.engine().eviction_horizon(partition), began_us);
                     self.observers.watches.on_read(core, hash, &object, read);
                 }
                 return self.on_round_read(core, answers, round, object, reach);
@@ -356,7 +337,7 @@ impl<D: Disk> Execution<D> {
             }
             Purpose::Reread if reach != Reach::Owners => return self.observers.watches.on_reread_failed(),
             Purpose::Reread => {
-                let read = self.read_point(core, partition, began_us);
+                let read = ReadPoint::new(core, self.engine().eviction_horizon(partition), began_us);
                 return self.observers.watches.on_reread(core, hash, &object, read);
             }
             Purpose::Record(record) => {
@@ -506,6 +487,24 @@ impl<D: Disk> Execution<D> {
             }
         }
     }
+
+    /// Begins the rereads of watched keys that are due. They are no Paxos rounds, which might give a tombstone a new dot.
+    pub(super) fn reread_watched(&mut self, core: &Core) {
+        while self.replication.has_room()
+            && let Some(owned) = self.observers.watches.next_reread(core)
+        {
+            self.read_majority(core, owned.borrow(), Purpose::Reread);
+        }
+    }
+
+    /// Begins a read for the node itself, from a majority of the key's replicas.
+    pub(super) fn read_majority(&mut self, core: &Core, key: Key<'_>, purpose: Purpose) {
+        let target = Target { key, asker: ClientOptions::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
+        let token = self.operations.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), purpose);
+        let get = get_request(core, token, target, None);
+        let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);
+        self.tell(core, Event::Get(Get { quorum: Quorum { r: replicas, pr: replicas, ..get.quorum }, ..get }));
+    }
 }
 
 /// Whether a read may use a sloppy quorum. A reader that has not kept its command is not tracked.
@@ -515,54 +514,4 @@ fn may_be_sloppy(reader: &Reader) -> bool {
         Reader::Get { .. } | Reader::DynGet(None) => true,
         Reader::Command(command, _) | Reader::DynGet(Some(command)) => command.with(may_read_sloppily),
     }
-}
-
-/// A read of a command's key.
-#[inline(always)]
-pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, own: Option<OwnWrite>) -> Get<'a> {
-    // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
-    let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
-    let quorum = read_quorum(core, target);
-    Get { client: token, key: target.key, own_last, quorum, deadline_us: core.now_us() + core.timeout_us() }
-}
-
-/// The quorum of a read. A fallback without the key counts for R only in a sloppy read. So under `when-cut-off serve`, an R that the
-/// client has not set shrinks to the partition's reachable replicas.
-#[inline(always)]
-pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
-    let (view, quorum) = (&core.cluster.view, quorum(core, target.asker, target.policy));
-    if !core.cluster.serves_cut_off(target.policy) {
-        return quorum;
-    }
-    core.suspects.shrink(&*view.routes, view.own, &target.key, quorum, request_options(core, target))
-}
-
-/// The replicas of a partition that this node considers up, in their order.
-pub(super) fn reachable_replicas(core: &Core, partition: u16) -> impl Iterator<Item = NodeId> {
-    let view = &core.cluster.view;
-    view.routes.owners(partition).iter().copied().filter(|replica| *replica == view.own || view.routes.is_up(*replica))
-}
-
-/// A write request with no causal context.
-#[inline(always)]
-pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, write: Write<'a>) -> Put<'a> {
-    Put {
-        client: token,
-        key: target.key,
-        write,
-        context: None,
-        own_last: None,
-        own_is_alone: false,
-        is_repeatable: false,
-        quorum: quorum(core, target.asker, target.policy),
-        deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
-    }
-}
-
-#[inline(always)]
-pub(super) fn quorum(core: &Core, asker: ClientOptions, policy: &Policy) -> Quorum {
-    let quorum = core.quorum(asker.consistency, policy);
-    assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
-    assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");
-    quorum
 }

@@ -18,39 +18,20 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::{Actor, ContextView, Dot, ObjectView};
 
 use super::Execution;
 use super::cart_cache::CachedObject;
+use super::deferred::is_cart;
 use super::object::ReadObject;
-use super::own_writes::{CartWrite, OwnWrite, checked_until_ms};
+use super::own_writes::{CartWrite, OwnWrite, Written, misses_own_write};
 use super::paxos::Round;
-use super::quorum::Written;
 use super::request::Target;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// The most repairs for one command. The reachable nodes may change between a repair and the next read.
 const REPAIRS_MAX: u8 = 3;
-
-#[inline]
-pub(super) fn is_cart(core: &Core, policy: &Policy) -> bool {
-    policy.conflicts == Conflicts::Merge && !core.cluster.is_standalone()
-}
-
-/// Whether a read shows a state from before its connection's last write. That happens when fallbacks hold the write or
-/// have answered the read, or when R + W is not above N.
-pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reach, own: OwnWrite) -> bool {
-    let now_ms = core.now.unix_ms;
-    if object.covers(own.dot) || checked_until_ms(own.dot) <= now_ms {
-        return false;
-    }
-    match object.shown() {
-        Some(shown) => shown.dot < own.dot,
-        None => reach != Reach::Owners && own.is_live(now_ms) && object.latest() < Some(own.dot),
-    }
-}
 
 impl<D: Disk> Execution<D> {
     /// Records a connection's acknowledged write.

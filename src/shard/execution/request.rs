@@ -347,6 +347,13 @@ impl Parked {
     }
 }
 
+/// Removes a reply that has found no room, and frees its memory.
+#[cold]
+pub(super) fn discard_reply(out: &mut Vec<u8>, start: usize) {
+    out.truncate(start);
+    out.shrink_to(2 * start);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,8 +20,8 @@ use annulus_object::value::transaction::{BatchId, Image, Intent};
 use annulus_object::{Context, Database, Dot, KeyMap, ObjectView, value};
 
 use super::Execution;
+use super::owned_key::OwnedKey;
 use super::request::{Parked, ReplyTo, Request};
-use super::trees::OwnedKey;
 use crate::commands::consistency::{Consistency, Count};
 use crate::commands::data::parse_integer;
 use crate::commands::range;

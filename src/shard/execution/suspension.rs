@@ -4,10 +4,10 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::value::tree;
 
-use super::batch::{CommitMode, Missing};
+use super::batch::Missing;
 use super::paxos::Round;
 use super::request::{ReplyTo, Target};
-use super::task::{Job, Task};
+use super::task::{CommitMode, Job, Task};
 use super::task_queues::BatchState;
 use super::trees::FetchAccount;
 use super::{Answers, Execution, Reading};

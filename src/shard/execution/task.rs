@@ -7,13 +7,12 @@ use annulus_object::Clock;
 use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{TreeId, TreeVersion};
 
-use super::batch::CommitMode;
 use super::conflict::Conflict;
 use super::long_command::LongCommand;
+use super::owned_key::OwnedKey;
 use super::paxos::Preparation;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
 use super::transaction::{BatchRef, CleanupWaiter};
-use super::trees::OwnedKey;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Access;
 use crate::commands::unit;
@@ -202,4 +201,18 @@ pub(super) fn take_batch(waiting: &mut VecDeque<Task>, mode: CommitMode) -> VecD
     };
     let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();
     if count == waiting.len() { std::mem::take(waiting) } else { waiting.drain(..count).collect() }
+}
+
+/// How a batch loads and commits its key. Each mode of a cluster also serves the tasks of those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CommitMode {
+    /// The engine of a standalone node.
+    Local,
+    /// R replicas. The batch only reads.
+    QuorumRead,
+    /// R and W replicas, while no majority is reachable.
+    Quorum,
+    /// The same in a keyspace that merges: a hash or a set gets a deferred write.
+    Deferred,
+    Paxos,
 }

@@ -17,8 +17,8 @@ use annulus_cluster::paxos::Contention;
 use annulus_object::KeyMap;
 
 use super::acceptors::Majority;
+use super::doubt::Doubt;
 use super::paxos::Round;
-use super::receipts::Doubt;
 use super::request::Parked;
 use super::standalone::OpenBatch;
 use super::task::{Job, Task};

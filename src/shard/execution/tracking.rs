@@ -30,7 +30,9 @@ use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::{Core, Surroundings};
 use crate::shard::links::Links;
 use message::Frame;
+use read_version::{Lifetime, digest_of};
 use reporter::Reporter;
+use table::own_partitions;
 use tracker::Tracker;
 
 pub(in crate::shard) use message::is_tracking_frame;
@@ -50,11 +52,22 @@ pub(in crate::shard) struct Tracking {
     last_tick_ms: u64,
 }
 
-/// The partitions of a core.
-fn own_partitions(core: &Core) -> std::ops::Range<u16> {
-    let owned = core.map.owned(core.number);
-    let [start, end] = [owned.start, owned.end].map(|it| u16::try_from(it).expect("partitions are at most 16384"));
-    start..end
+/// The version that a command has read from its source.
+fn read_version_of<D: Disk>(source: &mut TreeSource<'_, D>) -> ReadVersion {
+    if let Some(object) = &source.object {
+        return ReadVersion::of_object(object);
+    }
+    let stored = &mut source.key;
+    let (plan, now_ms) = (stored.plan.take(), stored.now_ms);
+    let lifetime = match stored.record() {
+        Ok(record) => record.map(|record| Lifetime::of(record.siblings(), now_ms)),
+        // The command needs only the index, or else it runs again.
+        Err(_) => stored.engine.describe(stored.key, now_ms).map(|it| Lifetime::new(it.expires_at_ms, it.clock)),
+    };
+    stored.plan = plan;
+    let versions = stored.engine.versions(stored.key);
+    let digest = digest_of(versions.siblings.iter().map(|version| version.dot));
+    ReadVersion { context: versions.context, digest, lifetime: lifetime.unwrap_or(Lifetime::ABSENT) }
 }
 
 /// Whether a request has a read-only command. A script counts if it `has_called` one.
@@ -101,7 +114,7 @@ impl Tracking {
             return None;
         }
         self.tracker.noloop.forget(key.hash);
-        let version = ReadVersion::of_source(source);
+        let version = read_version_of(source);
         self.reporter.note_lifetime(key, version.lifetime);
         Some(Box::new(version))
     }
@@ -203,7 +216,7 @@ impl<D: Disk> Batch<'_, D> {
         }
         let has_called = std::mem::take(&mut core.collections.script_reader) == asker.client;
         if self.observers.tracking.wants_read(asker, key) && has_read(request, has_called) {
-            let version = (!is_changed).then(|| ReadVersion::of_source(&mut self.source));
+            let version = (!is_changed).then(|| read_version_of(&mut self.source));
             self.observers.tracking.on_read(asker.tracked_reader(), key, version);
         }
     }

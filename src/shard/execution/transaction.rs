@@ -32,16 +32,14 @@ use std::sync::Arc;
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure};
-use annulus_engine::{Disk, Key, keyed_hash};
+use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
 
 use super::task::{Job, Task};
-use super::trees::OwnedKey;
 use super::{Answers, Execution};
 use crate::commands::failures;
 use crate::commands::transaction::{Ending, Refusal, RefusalKind, Transaction};
-use crate::node::slot;
 use crate::shard::core::Core;
 use message::{Mailbox, Message};
 
@@ -142,20 +140,6 @@ impl Transactions {
             self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
         !is_quiet || !self.local.is_idle() || self.has_batches() || !self.locks.is_empty() || !self.cleanups.is_empty()
     }
-}
-
-/// The key with a stored name. It may be another core's.
-pub(super) fn locate<'a>(name: &'a [u8], partitions: u32, hash_key: &[u8; 16]) -> Key<'a> {
-    let partition = slot::partition(slot::of_key(Database::split(name).1), partitions);
-    Key { bytes: name, partition, hash: keyed_hash(hash_key, name) }
-}
-
-fn key_of<'a>(core: &Core, name: &'a [u8]) -> Key<'a> {
-    locate(name, core.map.partitions(), &core.hash_key)
-}
-
-fn owned_key(core: &Core, name: &[u8]) -> OwnedKey {
-    OwnedKey::of(&key_of(core, name))
 }
 
 fn refusal(kind: RefusalKind, text: &str) -> Refusal {

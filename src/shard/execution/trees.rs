@@ -51,7 +51,7 @@ mod verifier;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use annulus_engine::{Commit, Disk, Key};
+use annulus_engine::{Commit, Disk};
 use annulus_object::KeyMap;
 
 use super::worker::HeldRound;
@@ -79,24 +79,6 @@ use verifier::Verifier;
 /// pages take the rest.
 const LOADED_SHARE: usize = 3;
 const LOADED_BYTES_MAX: usize = 2 << 30;
-
-/// A key with its own copy of its name.
-#[derive(Debug, Clone)]
-pub(super) struct OwnedKey {
-    name: smallvec::SmallVec<[u8; 40]>,
-    partition: u16,
-    hash: u128,
-}
-
-impl OwnedKey {
-    pub(super) fn of(key: &Key<'_>) -> Self {
-        Self { name: smallvec::SmallVec::from_slice(key.bytes), partition: key.partition, hash: key.hash }
-    }
-
-    pub(super) fn borrow(&self) -> Key<'_> {
-        Key { bytes: &self.name, partition: self.partition, hash: self.hash }
-    }
-}
 
 /// The large collections of one core.
 pub(in crate::shard) struct Trees {

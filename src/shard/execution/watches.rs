@@ -20,17 +20,11 @@ use std::sync::Arc;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::membership::Stamp;
-use annulus_cluster::data_plane::event::{Event, Get, Quorum};
-use annulus_engine::{Disk, Key, Limits};
+use annulus_engine::{Key, Limits};
 use annulus_object::{Clock, Context, Dot, KeyMap};
 
-use super::Execution;
 use super::object::ReadObject;
-use super::operations::{Purpose, WriteFacts};
-use super::quorum::get_request;
-use super::request::{ReplyTo, Target};
-use super::trees::OwnedKey;
-use crate::commands::consistency::ClientOptions;
+use super::owned_key::OwnedKey;
 use crate::shard::core::Core;
 
 /// The interval between two reads of an absent key.
@@ -59,6 +53,21 @@ pub(super) struct ReadPoint {
 }
 
 impl ReadPoint {
+    /// Describes a read that ends now. The eviction horizon is that of the key's partition.
+    pub(super) fn new(core: &Core, eviction_horizon: Clock, began_us: u64) -> Self {
+        let view = &core.cluster.view;
+        let took_ms = (core.now_us() - began_us) / 1000;
+        Self {
+            began_us,
+            began_unix_ms: core.now.unix_ms.saturating_sub(took_ms),
+            began_wall_ms: core.wall_ms.saturating_sub(took_ms),
+            flush: (view.question, view.dead),
+            unheard_flush: view.unheard_flush,
+            eviction_horizon,
+            unreachable: Arc::clone(&view.unreachable),
+        }
+    }
+
     /// Whether a version that this read has missed may be purged by now. The steady clock stops while a machine is suspended.
     fn is_too_old(&self, core: &Core) -> bool {
         let wall_us = core.wall_ms.saturating_sub(self.began_wall_ms).saturating_mul(1000);
@@ -210,7 +219,7 @@ impl Watches {
     }
 
     /// Takes the next key whose reread is due.
-    fn next_reread(&mut self, core: &Core) -> Option<OwnedKey> {
+    pub(super) fn next_reread(&mut self, core: &Core) -> Option<OwnedKey> {
         while self.rereads_in_flight < REREADS_MAX && self.schedule.first()?.0 <= core.now_us() {
             let (_, hash) = self.schedule.pop_first()?;
             let absence = self.absence(hash).expect("only absent keys are scheduled");
@@ -225,40 +234,5 @@ impl Watches {
             return Some(self.keys[&hash].key.clone());
         }
         None
-    }
-}
-
-impl<D: Disk> Execution<D> {
-    /// Describes a read that ends now.
-    pub(super) fn read_point(&self, core: &Core, partition: u16, began_us: u64) -> ReadPoint {
-        let view = &core.cluster.view;
-        let took_ms = (core.now_us() - began_us) / 1000;
-        ReadPoint {
-            began_us,
-            began_unix_ms: core.now.unix_ms.saturating_sub(took_ms),
-            began_wall_ms: core.wall_ms.saturating_sub(took_ms),
-            flush: (view.question, view.dead),
-            unheard_flush: view.unheard_flush,
-            eviction_horizon: self.engine().eviction_horizon(partition),
-            unreachable: Arc::clone(&view.unreachable),
-        }
-    }
-
-    /// Begins the rereads that are due. They are no Paxos rounds, which might give a tombstone a new dot.
-    pub(super) fn reread_watched(&mut self, core: &Core) {
-        while self.replication.has_room()
-            && let Some(owned) = self.observers.watches.next_reread(core)
-        {
-            self.read_majority(core, owned.borrow(), Purpose::Reread);
-        }
-    }
-
-    /// Begins a read for the node itself, from a majority of the key's replicas.
-    pub(super) fn read_majority(&mut self, core: &Core, key: Key<'_>, purpose: Purpose) {
-        let target = Target { key, asker: ClientOptions::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
-        let token = self.operations.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), purpose);
-        let get = get_request(core, token, target, None);
-        let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);
-        self.tell(core, Event::Get(Get { quorum: Quorum { r: replicas, pr: replicas, ..get.quorum }, ..get }));
     }
 }

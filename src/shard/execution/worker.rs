@@ -14,12 +14,12 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_engine::Disk;
 
-use super::batch::CommitMode;
 use super::deferred::Folded;
 use super::long_command::LongCommand;
 use super::object::{ReadObject, without_evicted, without_flushed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
+use super::task::CommitMode;
 use super::task_queues::BatchState;
 use super::transaction::LongPass;
 use super::{Answers, Execution};

@@ -12,7 +12,7 @@ use annulus_object::{Actor, Clock};
 use crate::commands::call::{self, ReplyWriter, Scope};
 use crate::commands::data::{self, parse_integer};
 use crate::commands::table;
-use crate::shard::execution::standalone::{EngineKey, Unwritten};
+use crate::shard::execution::engine_key::{EngineKey, Unwritten};
 
 const NOW: u64 = 1_700_000_000_000;
 

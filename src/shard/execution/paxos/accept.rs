@@ -16,16 +16,15 @@ use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::round_options;
-use crate::shard::execution::batch::{Batch, CommitMode};
-use crate::shard::execution::deferred::defer;
+use crate::shard::execution::batch::Batch;
+use crate::shard::execution::deferred::{defer, has_versions};
 use crate::shard::execution::folds::collected;
-use crate::shard::execution::merging::has_versions;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::operations::WriteFacts;
-use crate::shard::execution::quorum::put_request;
-use crate::shard::execution::receipts::history_clock;
+use crate::shard::execution::protocol_requests::put_request;
+use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of};
 use crate::shard::execution::suspects::request_options;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task::{CommitMode, Job, Task};
 use crate::shard::execution::{Answers, Execution};
 
 /// Whether a round without a change has to make its key's value the only sibling.
@@ -166,13 +165,13 @@ impl<D: Disk> Execution<D> {
         if round.has_applied {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
             if let Change::Set { value: NewValue::Collection(stored), .. } = change {
-                self.receipts_of(core, target.key.partition, object).append_to(stored);
+                receipts_of(self.engine(), core, target.key.partition, object).append_to(stored);
             }
             return;
         }
         round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.mode == CommitMode::Paxos {
-            let receipt = self.seal(core, target.key.partition, object, change);
+            let receipt = add_receipt(self.engine(), core, target.key.partition, object, change);
             round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
         } else if round.mode == CommitMode::Deferred
             && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())

@@ -16,9 +16,8 @@ use crate::commands::unit;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
-use crate::shard::execution::batch::CommitMode;
-use crate::shard::execution::receipts::Doubt;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::doubt::Doubt;
+use crate::shard::execution::task::{CommitMode, Job, Task};
 use crate::shard::execution::transaction::refusal_of;
 use crate::shard::execution::{Answers, Execution};
 

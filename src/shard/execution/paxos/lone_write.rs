@@ -28,12 +28,14 @@ use crate::commands::draft::{Change, Computed, NewValue};
 use crate::commands::table::{Command, Route};
 use crate::shard::core::Core;
 use crate::shard::core::reservations::REPLY_COPIES;
-use crate::shard::execution::batch::{CommitMode, run_handler};
+use crate::shard::execution::batch::run_handler;
 use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::operations::{Purpose, WriteFacts};
-use crate::shard::execution::quorum::{Written, put_request, quorum};
+use crate::shard::execution::own_writes::Written;
+use crate::shard::execution::protocol_requests::{put_request, quorum};
+use crate::shard::execution::receipts::add_receipt;
 use crate::shard::execution::request::{ReplyBytes, Request};
-use crate::shard::execution::task::Task;
+use crate::shard::execution::task::{CommitMode, Task};
 use crate::shard::execution::task_queues::{BatchState, TaskQueue};
 use crate::shard::execution::trees::paging;
 use crate::shard::execution::{Answers, Execution};
@@ -195,7 +197,7 @@ impl<D: Disk> Execution<D> {
         let value_dot = object.visible().map(|shown| value_dot_of(core, object, &change, shown.made_by(), false));
         let mut write_set = WriteSet { change, value_dot, tree_map: None };
         copy_for_receipt(&mut write_set, object);
-        let receipt = self.seal(core, request.partition, object, &mut write_set.change);
+        let receipt = add_receipt(self.engine(), core, request.partition, object, &mut write_set.change);
         let sent = receipt.map_or(Sent::Other, |receipt| Sent::Collection(receipt, core.now_us()));
         let target = request.target();
         let write =

@@ -17,12 +17,10 @@ use super::{Round, WriteSet};
 use crate::bugs;
 use crate::commands::draft::Change;
 use crate::shard::core::Core;
-use crate::shard::execution::batch::CommitMode;
-use crate::shard::execution::merging::has_versions;
+use crate::shard::execution::deferred::{has_versions, is_cart};
 use crate::shard::execution::object::{ReadObject, without_flushed};
-use crate::shard::execution::quorum::quorum;
-use crate::shard::execution::read_your_writes::is_cart;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::protocol_requests::quorum;
+use crate::shard::execution::task::{CommitMode, Job, Task};
 use crate::shard::execution::{Answers, Execution};
 
 /// The write of a larger command would not fit a conditional accept, so the command would run twice.

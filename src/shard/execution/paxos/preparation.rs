@@ -20,9 +20,8 @@ use crate::bugs;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::Change;
 use crate::shard::core::Core;
-use crate::shard::execution::batch::CommitMode;
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task::{CommitMode, Job, Task};
 use crate::shard::execution::{Answers, Execution};
 
 /// A command is refused if so many preparatory writes have failed, or were replaced by other clients.

@@ -13,7 +13,7 @@ use super::table::{KeyId, id_of};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::core::Core;
 use crate::shard::core::tracking_notice::TrackingNotice;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 
 /// The time that a key waits for the reports of further replicas.
 const GATHER_US: u64 = 40_000;

@@ -12,8 +12,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Clock, Context, Dot};
 
 use super::read_version::{Lifetime, ReadVersion};
-use crate::shard::execution::transaction::locate;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::{OwnedKey, locate};
 
 const REQUESTS: u8 = 42;
 const REPORTS: u8 = 43;

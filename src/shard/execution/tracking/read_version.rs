@@ -1,13 +1,11 @@
 //! The version that a read has seen, and how long its value lasts if nothing is written.
 
 use annulus_base::random::mix;
-use annulus_engine::Disk;
 use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::tree::RootId;
 use annulus_object::{Clock, Context, Dot, SiblingRef, value};
 
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::trees::TreeSource;
 
 /// The expiry of a value that has none.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -74,22 +72,5 @@ impl ReadVersion {
             // The shown value includes deferred writes, which may shorten its expiry.
             lifetime: Lifetime::of(object.siblings().chain(object.shown()), object.now_ms),
         }
-    }
-
-    pub(super) fn of_source<D: Disk>(source: &mut TreeSource<'_, D>) -> Self {
-        if let Some(object) = &source.object {
-            return Self::of_object(object);
-        }
-        let stored = &mut source.key;
-        let (plan, now_ms) = (stored.plan.take(), stored.now_ms);
-        let lifetime = match stored.record() {
-            Ok(record) => record.map(|record| Lifetime::of(record.siblings(), now_ms)),
-            // The command needs only the index, or else it runs again.
-            Err(_) => stored.engine.describe(stored.key, now_ms).map(|it| Lifetime::new(it.expires_at_ms, it.clock)),
-        };
-        stored.plan = plan;
-        let versions = stored.engine.versions(stored.key);
-        let digest = digest_of(versions.siblings.iter().map(|version| version.dot));
-        Self { context: versions.context, digest, lifetime: lifetime.unwrap_or(Lifetime::ABSENT) }
     }
 }

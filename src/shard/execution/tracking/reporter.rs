@@ -17,15 +17,14 @@ use annulus_object::{Clock, Dot, ObjectView};
 use annulus_replica_store::ReplicaStore;
 
 use super::message::{Cause, Header, Report, Sequence, WatchRequest};
-use super::own_partitions;
 use super::prefixes::PrefixTable;
 use super::read_version::{Lifetime, NEVER, ReadVersion, digest_of};
 use super::sessions::{LEASE_US, Peer};
-use super::table::{DROPS_MAX, Entry, Table};
+use super::table::{DROPS_MAX, Entry, Table, own_partitions};
 use crate::commands::draft::Change;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::links::Links;
 
 struct Watch {

@@ -14,8 +14,8 @@ use annulus_cluster::placement::route::Routes;
 use smallvec::SmallVec;
 
 use super::message::{Header, Sequence, WatchRequest};
-use super::own_partitions;
 use super::prefixes::PrefixTable;
+use super::table::own_partitions;
 use crate::node::core_map::CoreMap;
 use crate::node::shared::tracking::ClientRef;
 use crate::peers::core_inbox::PeerCore;

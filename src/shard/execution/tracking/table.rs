@@ -8,7 +8,7 @@ use annulus_engine::Key;
 use super::read_version::NEVER;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::{Core, quarter_of_memory};
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 
 /// The most entries that leave a table in one event-loop iteration by expiry or for room.
 pub(super) const DROPS_MAX: usize = 8192;
@@ -111,4 +111,11 @@ impl<T: Entry> Table<T> {
         };
         Some(OwnedKey::of(&Key { bytes: &self.entries[&(partition, hash)].0, partition, hash }))
     }
+}
+
+/// The partitions of a core.
+pub(super) fn own_partitions(core: &Core) -> std::ops::Range<u16> {
+    let owned = core.map.owned(core.number);
+    let [start, end] = [owned.start, owned.end].map(|it| u16::try_from(it).expect("partitions are at most 16384"));
+    start..end
 }

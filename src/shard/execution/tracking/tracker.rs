@@ -14,18 +14,17 @@ use smallvec::SmallVec;
 use super::broadcasts::Broadcasts;
 use super::message::{Cause, Header, Report, WatchRequest};
 use super::noloop::NoloopWrites;
-use super::own_partitions;
 use super::read_version::{Lifetime, ReadVersion};
 use super::sessions::{PING_US, Sessions, cores_of};
-use super::table::{DROPS_MAX, Entry, Table};
+use super::table::{DROPS_MAX, Entry, Table, own_partitions};
 use crate::commands::connection::tracking::Prefixes;
 use crate::node::shared::tracking::ClientRef;
 use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
 use crate::shard::core::tracking_notice::{FlushScope, Push, TrackingNotice};
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::request::ReplyTo;
-use crate::shard::execution::trees::OwnedKey;
 use crate::shard::links::Links;
 
 struct TrackedKey {

@@ -12,20 +12,21 @@ use annulus_engine::{Disk, Key};
 use annulus_object::Dot;
 use annulus_object::value::transaction::{BatchId, CommitRecord};
 
+use super::Transactions;
 use super::commit_records::RecordChange;
 use super::message::{BatchRef, Message};
-use super::{Transactions, owned_key};
 use crate::commands::consistency::{ClientOptions, Count};
 use crate::limits;
 use crate::node::shared::memory_budget::Reservation;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::acceptors::has_majority;
+use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{Job, Task};
 use crate::shard::execution::task_queues::BatchState;
-use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint, majority_quorum};
+use crate::shard::execution::trees::{PendingCheckpoint, majority_quorum};
 
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
 const DELAY_US: u64 = 5_000;

@@ -25,7 +25,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::{ReadObject, without_evicted};
-use crate::shard::execution::quorum::{get_request, put_request, reachable_replicas};
+use crate::shard::execution::protocol_requests::{get_request, put_request, reachable_replicas};
 use crate::shard::execution::request::Target;
 use crate::shard::execution::trees::majority_quorum;
 

@@ -23,7 +23,7 @@ use super::locks::{Grant, LockRequest};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::two_phase::Votes;
-use super::{LongPass, TransactionEvent, key_of, refusal};
+use super::{LongPass, TransactionEvent, refusal};
 use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
@@ -37,7 +37,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::memory_waiters::MemoryWaiter;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::{OwnedKey, key_of};
 
 /// After so many passes the transactions that have ended commit without the others.
 const PASSES_MAX: u32 = 4;

@@ -23,11 +23,11 @@ use super::{CleanupWaiter, Transactions};
 use crate::commands::consistency::ClientOptions;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::has_majority;
-use crate::shard::execution::batch::CommitMode;
 use crate::shard::execution::operations::Purpose;
-use crate::shard::execution::quorum::read_quorum;
+use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::protocol_requests::read_quorum;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::task::CommitMode;
 use crate::shard::execution::worker::RENEWAL_US;
 use crate::shard::execution::{Answers, Execution};
 

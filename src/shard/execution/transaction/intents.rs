@@ -20,16 +20,17 @@ use crate::commands::consistency::ClientOptions;
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::batch::{Batch, CommitMode};
+use crate::shard::execution::batch::Batch;
 use crate::shard::execution::deferred::Folded;
+use crate::shard::execution::engine_key::EngineKey;
 use crate::shard::execution::object::{ReadObject, without_evicted, without_flushed};
-use crate::shard::execution::own_writes::OwnWrite;
+use crate::shard::execution::own_writes::{OwnWrite, Written};
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::paxos::{Round, WriteSet, write_for};
-use crate::shard::execution::quorum::{Written, put_request};
+use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::standalone::EngineKey;
 use crate::shard::execution::suspects::request_options;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::task::CommitMode;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Vote {

@@ -20,7 +20,7 @@ use super::message::{BatchRef, Message};
 use crate::commands::data;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, Refusal, RefusalKind};
 use crate::shard::core::Core;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::{Answers, Execution, FAILED_WRITE};
 use participant::Participant;
 

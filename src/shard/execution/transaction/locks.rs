@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use super::intents::Voting;
 use super::message::{BatchRef, Message};
-use super::{BatchMemory, CleanupWaiter, Transactions, locate, refusal, refusal_of};
+use super::{BatchMemory, CleanupWaiter, Transactions, refusal, refusal_of};
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
@@ -26,16 +26,17 @@ use crate::node::core_map::CoreMap;
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::has_majority;
-use crate::shard::execution::batch::{CommitMode, Missing};
-use crate::shard::execution::merging::has_versions;
+use crate::shard::execution::batch::Missing;
+use crate::shard::execution::deferred::has_versions;
+use crate::shard::execution::engine_key::EngineKey;
 use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::owned_key::{OwnedKey, locate};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::standalone::EngineKey;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task::{CommitMode, Job, Task};
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::tracking::ReadVersion;
-use crate::shard::execution::trees::{FetchAccount, OwnedKey, TreeSource, paging};
+use crate::shard::execution::trees::{FetchAccount, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
 
 /// The interval between the renewals of an awaited lock.

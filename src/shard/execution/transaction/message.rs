@@ -18,7 +18,7 @@ use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
 use crate::commands::transaction::{KeyResult, Refusal, Transaction};
 use crate::node::shared::tracking::ClientRef;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 
 /// An attempt of a batch, within its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,14 +11,14 @@ use annulus_engine::Disk;
 use annulus_object::BuildPassThrough;
 
 use super::message::Message;
-use super::{Timeline, TransactionEvent, Transactions, owned_key, refusal};
+use super::{Timeline, TransactionEvent, Transactions, refusal};
 use crate::commands::transaction::{Ending, RefusalKind, Transaction};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::request::client_hash;
-use crate::shard::execution::trees::OwnedKey;
 
 const BATCH_TRANSACTIONS_MAX: usize = 256;
 /// The most batches that a core coordinates at once.

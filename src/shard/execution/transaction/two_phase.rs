@@ -21,7 +21,7 @@ use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::owned_key::OwnedKey;
 
 /// The most votes in flight.
 const WINDOW: usize = 256;

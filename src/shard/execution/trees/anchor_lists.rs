@@ -23,7 +23,7 @@ use crate::node::view::coverage::core_at;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
-use crate::shard::execution::quorum::reachable_replicas;
+use crate::shard::execution::protocol_requests::reachable_replicas;
 use crate::shard::execution::{Answers, Execution};
 
 const REQUEST: u8 = 0;

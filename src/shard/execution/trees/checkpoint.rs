@@ -21,10 +21,11 @@ use annulus_object::Clock;
 use annulus_object::value::tree::{self, PageId, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack};
 use annulus_object::value::{self, Receipts};
 
-use super::{OwnedKey, Trees};
+use super::Trees;
 use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task::Job;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
 pub(super) use running::{CheckpointId, RENEWAL_US};

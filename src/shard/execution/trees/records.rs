@@ -17,12 +17,12 @@ use annulus_object::value::tree::{Anchor, PageId, PageWrite, VisitId, page_versi
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
-use super::OwnedKey;
 use super::checkpoint::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::quorum::reachable_replicas;
+use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::protocol_requests::reachable_replicas;
 use crate::shard::execution::receipts::history_clock;
 
 /// The most requests in flight in the replication protocol. They are outside the admission window, because writers wait

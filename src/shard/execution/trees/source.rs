@@ -15,9 +15,9 @@ use crate::commands::detached::UNREADABLE;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, SiblingValues, Source, Value};
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::shard::core::Core;
+use crate::shard::execution::engine_key::{EngineKey, Unwritten};
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::receipts::history_clock;
-use crate::shard::execution::standalone::{EngineKey, Unwritten};
 
 /// The most pages that a run of a command loads. `fetch` loads further ones in steps.
 const LOADED_AT_ONCE: usize = 256;

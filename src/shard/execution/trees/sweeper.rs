@@ -27,13 +27,13 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{self, Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
 
-use super::OwnedKey;
 use super::checkpoint::{DRAIN_US, RENEWAL_US};
 use super::records::{Readers, Requester, Update};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::quorum::reachable_replicas;
+use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::protocol_requests::reachable_replicas;
 use crate::shard::execution::task::Job;
 use crate::shard::execution::{Execution, Fetched, Reading};
 

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::placement::route::Routes;
 
-use super::OwnedKey;
 use super::checkpoint::CheckpointId;
 use super::records::{Records, Requester};
 use crate::node::view::coverage::core_at;
 use crate::peers::Channel;
 use crate::shard::core::Core;
 use crate::shard::execution::Answers;
+use crate::shard::execution::owned_key::OwnedKey;
 
 /// The first byte of a request.
 pub(super) const THROTTLE: u8 = 2;

@@ -15,12 +15,12 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{Anchor, InternalName, TreeWalk, VisitId};
 use annulus_object::{ObjectView, value};
 
-use super::OwnedKey;
 use super::anchor_lists::has_majority;
 use super::fetch::WINDOW_BYTES;
 use super::records::{Readers, Requester};
 use crate::shard::core::Core;
 use crate::shard::execution::object::{ReadObject, without_evicted, without_flushed};
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::{Execution, Fetched, Reading};
 
 /// The most reads in flight, of all verifications together.

@@ -22,12 +22,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::Database;
 
-use super::OwnedKey;
 use super::anchor_lists::AnchorLists;
 use super::verification::{Purpose, Verdict, Verification};
 use crate::node::Phase;
 use crate::node::view::health::TreeHealth;
 use crate::shard::core::Core;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::{Answers, Execution};
 
 /// The most trees that are verified at a time.

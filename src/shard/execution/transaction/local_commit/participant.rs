@@ -13,9 +13,10 @@ use super::{Failure, LocalMessage, Vote};
 use crate::commands::draft::{Change, NewValue};
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
-use crate::shard::execution::standalone::EngineKey;
+use crate::shard::execution::engine_key::EngineKey;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::transaction::{BatchRef, Transactions};
-use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint, TreeSource, paging};
+use crate::shard::execution::trees::{PendingCheckpoint, TreeSource, paging};
 use crate::shard::execution::{Answers, Applied, Execution};
 
 /// With more bytes of prepared values, a core takes no further part: its engine cannot refuse them after the decision.

@@ -17,8 +17,9 @@ use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, Progress, Tr
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::trees::Trees;
 use crate::shard::execution::trees::records::{Records, Requester, RootVersion, Update};
-use crate::shard::execution::trees::{OwnedKey, Trees};
 
 /// The most page writes of one checkpoint that are queued or in flight.
 const WINDOW: usize = 1024;
