@@ -15,6 +15,8 @@
 //! Invariant: within a client, replies are in command order and a command sees every earlier one on its key; within a
 //! key, commands run in the order in which they reached the key's core.
 
+#![warn(clippy::match_bool)]
+
 mod answers;
 mod blocking;
 mod client_input;
@@ -214,8 +216,8 @@ impl<D: Disk> Shard<D> {
             self.core.counts.add(Metric::ReceivedBytes, bytes.len() as u64);
             self.run_input(self.clients.of(connection), bytes, None);
         }
-        let (core, execution, mut way) = self.layers();
-        execution.maybe_carry_out(core, &mut way);
+        let (core, execution, mut router) = self.layers();
+        execution.maybe_carry_out(core, &mut router);
     }
 
     /// If a client is in the middle of a long request, lets `receive` append more of it: see [`Clients::receive_rest`].
@@ -246,9 +248,9 @@ impl<D: Disk> Shard<D> {
                 Err(failure) => {
                     let mut reply = Vec::new();
                     failures::write(&mut reply, failure);
-                    let (core, _, mut way) = self.layers();
+                    let (core, _, mut router) = self.layers();
                     core_part::count_part(core, request, to, &reply);
-                    return way.reply(core, to, &reply);
+                    return router.reply(core, to, &reply);
                 }
             }
         }
@@ -258,8 +260,8 @@ impl<D: Disk> Shard<D> {
         if must_wait || !is_on_keys && self.execution.is_stalled() {
             assert_eq!(self.execution.stall(request.park(to)), Reply::Later, "it runs when there is room");
         } else if is_on_keys {
-            let (core, execution, mut way) = self.layers();
-            way.answer(core, to, |core, out| execution.run(core, request, to, out));
+            let (core, execution, mut router) = self.layers();
+            router.answer(core, to, |core, out| execution.run(core, request, to, out));
         } else {
             self.run_core_part(request, to);
         }
@@ -289,8 +291,8 @@ impl<D: Disk> Shard<D> {
             let requester = &mut clients.session(session).requester;
             if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, replies)
             {
-                let (core, _, mut way) = self.layers();
-                way.reply(core, to, &reply);
+                let (core, _, mut router) = self.layers();
+                router.reply(core, to, &reply);
             } else {
                 self.check_blocked_session(session);
             }
@@ -342,14 +344,14 @@ impl<D: Disk> Shard<D> {
     /// Handles the completion of one of the engine's file operations. `cargo xtask instructions` counts it by its name.
     #[inline(never)]
     pub fn on_disk(&mut self, completion: Completion) {
-        let (core, execution, mut way) = self.layers();
-        execution.on_disk(core, &mut way, completion);
+        let (core, execution, mut router) = self.layers();
+        execution.on_disk(core, &mut router, completion);
     }
 
     /// Handles the completion of the engine's background work.
     pub fn on_work_done(&mut self, done: WorkDone<D>) {
-        let (core, execution, mut way) = self.layers();
-        execution.on_work_done(core, &mut way, done);
+        let (core, execution, mut router) = self.layers();
+        execution.on_work_done(core, &mut router, done);
     }
 
     /// The engine's next background job. Its result comes back through [`Shard::on_work_done`].
@@ -364,8 +366,8 @@ impl<D: Disk> Shard<D> {
 
     /// Handles a long command that has run.
     pub fn on_long_command(&mut self, command: LongJob) {
-        let (core, execution, mut way) = self.layers();
-        execution.on_long_command(core, &mut way, command);
+        let (core, execution, mut router) = self.layers();
+        execution.on_long_command(core, &mut router, command);
     }
 
     /// Lets every command with more than so many arguments count as long.
@@ -389,8 +391,8 @@ impl<D: Disk> Shard<D> {
     /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, done: Done) {
         let is_draining = self.drain != Drain::No;
-        let (core, execution, mut way) = self.layers();
-        execution.on_snapshot(core, &mut way, is_draining, done);
+        let (core, execution, mut router) = self.layers();
+        execution.on_snapshot(core, &mut router, is_draining, done);
     }
 
     /// Handles the result of an admin request from the outbox.
@@ -404,8 +406,8 @@ impl<D: Disk> Shard<D> {
             return;
         }
         let (to, protocol) = self.routing.end_operation(token);
-        let (core, _, mut way) = self.layers();
-        way.answer(core, to, |core, out| {
+        let (core, _, mut router) = self.layers();
+        router.answer(core, to, |core, out| {
             match result {
                 Ok(Fulfilled::Made) => writer::simple(out, "OK"),
                 // Only a FLUSHDB gets this result, and then takes another path.
@@ -440,7 +442,8 @@ impl<D: Disk> Shard<D> {
             CoreEvent::SendControl { to, at, bytes } => {
                 // Control planes communicate through core 0 of their nodes, and retry lost requests. The address that a
                 // node was heard from is newer than the one in the membership map.
-                let (peer, address) = (PeerCore { node: to, core: 0 }, at.or(self.core.cluster.address(to)));
+                let peer = PeerCore { node: to, core: 0 };
+                let address = at.or(self.core.cluster.address(to));
                 self.links.send(&self.core, peer, address, Channel::Control, &bytes);
             }
             CoreEvent::Operated { token, result } => self.on_operated(token, result.map_err(NotDone::from)),
@@ -461,32 +464,32 @@ impl<D: Disk> Shard<D> {
     /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
-            let (core, execution, mut way) = self.layers();
-            execution.carry_out(core, &mut way);
+            let (core, execution, mut router) = self.layers();
+            execution.carry_out(core, &mut router);
             self.step_transactions();
             let Some(node) = self.links.peers.next_lost() else { return };
             self.execution.tell(&self.core, Event::Unreachable { peer: node });
             self.core.tell_control(ToControl::Unreachable { peer: node });
             self.lose_asked(node);
         }
-        let (core, execution, mut way) = self.layers();
-        execution.carry_out(core, &mut way);
+        let (core, execution, mut router) = self.layers();
+        execution.carry_out(core, &mut router);
     }
 
     fn commit_open_batches(&mut self, is_urgent: bool) {
-        let (core, execution, mut way) = self.layers();
-        execution.commit_open(core, &mut way, is_urgent);
+        let (core, execution, mut router) = self.layers();
+        execution.commit_open(core, &mut router, is_urgent);
     }
 
     fn step_trees(&mut self) {
-        let (core, execution, mut way) = self.layers();
-        execution.step_trees(core, &mut way);
+        let (core, execution, mut router) = self.layers();
+        execution.step_trees(core, &mut router);
     }
 
     /// Handles the store's completed operations.
     fn take_ended(&mut self) {
-        let (core, execution, mut way) = self.layers();
-        execution.take_ended(core, &mut way);
+        let (core, execution, mut router) = self.layers();
+        execution.take_ended(core, &mut router);
     }
 
     /// Ends an event-loop iteration and flushes its output. With `more_comes`, the log write and the sends to peers are
@@ -501,8 +504,8 @@ impl<D: Disk> Shard<D> {
             self.expire_asked();
         }
         if !self.execution.memory_waiters.is_empty() {
-            let (core, execution, mut way) = self.layers();
-            execution.take_memory_grants(core, &mut way);
+            let (core, execution, mut router) = self.layers();
+            execution.take_memory_grants(core, &mut router);
         }
         self.run_jobs();
         self.routing.expire_pops(self.core.now_us());
@@ -520,9 +523,10 @@ impl<D: Disk> Shard<D> {
         self.resume_sessions();
         self.settle_protocol();
         self.commit_open_batches(false);
-        match more_comes || self.execution.gathers_repairs(&self.core) {
-            true => self.execution.engine_mut().go_on_expiring(),
-            false => self.execution.write_log(&self.core),
+        if more_comes || self.execution.gathers_repairs(&self.core) {
+            self.execution.engine_mut().go_on_expiring()
+        } else {
+            self.execution.write_log(&self.core)
         }
         // Operations that need no disk have already completed.
         self.take_ended();

@@ -54,9 +54,9 @@ impl<D: Disk> Shard<D> {
             }
             Err(text) => writer::error(&mut reply, text),
         }
-        let (core, _, mut way) = self.layers();
+        let (core, _, mut router) = self.layers();
         super::core_part::count_part(core, request, to, &reply);
-        way.reply(core, to, &reply);
+        router.reply(core, to, &reply);
     }
 
     fn on_signal(&mut self, signal: &Signal<'_>) {
@@ -111,7 +111,8 @@ impl<D: Disk> Shard<D> {
         if !execution.observers.waiters.has_due() {
             return;
         }
-        let (engine, now_ms) = (execution.store.engine(), core.now.unix_ms);
+        let engine = execution.store.engine();
+        let now_ms = core.now.unix_ms;
         let now_us = core.now_us();
         let notify = |key: &Key<'_>, notice| match notice {
             Notice::Wake(waiter) => routing.signal(core, &Signal { kind: SignalKind::Wake, waiter, name: key.bytes }),

@@ -287,7 +287,8 @@ impl Clients {
     ) -> bool {
         let index = self.sessions.of(connection);
         let session = self.sessions.get_mut(index);
-        let (before, needed) = (session.input.len(), session.needed_bytes);
+        let before = session.input.len();
+        let needed = session.needed_bytes;
         if needed == 0 || before + needed < limits::LONG_REQUEST_BYTES || session.is_over() {
             return false;
         }
@@ -458,7 +459,8 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         if !session.closed {
             let Requester { client, replies, .. } = &session.requester;
-            let (bytes, subscribes) = (replies.unread_bytes(), client.subscriptions.is_some());
+            let bytes = replies.unread_bytes();
+            let subscribes = client.subscriptions.is_some();
             tracing::warn!(client = client.id, peer = %client.peer, bytes, subscribes, "closing a client that does not read its replies");
             core.counts.add(Metric::ConnectionsSlowClosed, 1);
             self.close_now(core, index);
@@ -543,7 +545,9 @@ impl Clients {
     pub fn close_idle(&mut self, core: &mut Core) {
         let timeout_ms = u64::from(core.runtime.timeout_s) * 1000;
         let now = core.now.unix_ms;
-        let (mut idle, mut slow, mut stranded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut idle = Vec::new();
+        let mut slow = Vec::new();
+        let mut stranded = Vec::new();
         let cut_off_ms =
             core.cluster.view.health.cut_off_since_ms.filter(|since_ms| now >= since_ms + limits::CUT_OFF_GRACE_MS);
         let needs_eviction = core.node.memory_budget.needs_eviction();

@@ -47,7 +47,9 @@ impl Warning {
 impl<D: Disk> Shard<D> {
     /// Updates the metric, and lets the first core write the log. The clocks of members that are down do not count.
     pub(super) fn report_skew(&mut self) {
-        let (skews, view, now_us) = (&self.core.node.skews, &self.core.cluster.view, self.core.now_us());
+        let skews = &self.core.node.skews;
+        let view = &self.core.cluster.view;
+        let now_us = self.core.now_us();
         let farthest = skews.farthest(|node| view.member(node).is_some_and(|member| member.is_up));
         let skew_ms = farthest.map_or(0, |(_, skew_ms)| skew_ms);
         let ahead_ms = skews.own_error_ms();

@@ -236,7 +236,8 @@ impl Core {
     /// The parts of the core that a data command on this key may use.
     #[inline]
     pub(crate) fn scope<'a>(&'a mut self, key_name: Option<&'a [u8]>) -> Scope<'a> {
-        let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
+        let now_ms = self.now.unix_ms;
+        let value_bytes_max = self.value_bytes_max();
         let Self { hits, misses, scripts, collections, .. } = self;
         Scope {
             key_name,
@@ -348,14 +349,15 @@ impl Core {
         }
         if now.is_cut_off != self.cluster.is_cut_off && self.number == 0 {
             let QuorumConfig { read, write, .. } = now.quorums;
-            match now.is_cut_off {
-                true => tracing::warn!(
+            if now.is_cut_off {
+                tracing::warn!(
                     read,
                     write,
                     "fewer members answer than R and W ask for: the node goes on, as when-cut-off wants. Until they are back, new \
-                     writes are lost with the machines that have them"
-                ),
-                false => tracing::info!("as many members answer again as R and W ask for"),
+                 writes are lost with the machines that have them"
+                )
+            } else {
+                tracing::info!("as many members answer again as R and W ask for")
             }
         }
         now.configure(&mut self.collections);

@@ -47,7 +47,8 @@ impl<D: Disk> Shard<D> {
         if command == Command::ConfigResetStat {
             figures::publish(core, execution, links);
         }
-        let (mut reply, mut kill) = (Vec::new(), Vec::new());
+        let mut reply = Vec::new();
+        let mut kill = Vec::new();
         let level_before = core.runtime.log_level;
         let facts = if tells_facts(command) { execution.facts(links.facts(core)) } else { CoreFacts::default() };
         let listed = if is_about_clients(command) { clients.list() } else { Vec::new() };
@@ -92,8 +93,8 @@ impl<D: Disk> Shard<D> {
         let Self { core, execution, .. } = self;
         match outcome {
             Outcome::Done(None) => {
-                let (core, _, mut way) = self.layers();
-                way.reply(core, to, &reply);
+                let (core, _, mut router) = self.layers();
+                router.reply(core, to, &reply);
             }
             Outcome::Done(Some(commit)) => execution.wait_for_commit(commit, to, &reply),
             Outcome::Stall => assert_eq!(execution.stall(request.park(to)), Reply::Later),

@@ -49,9 +49,10 @@ impl<D: Disk> Shard<D> {
 
     /// Answers this core's part of a probe, or holds it for [`Shard::pace_publishers`] while a subscriber lags.
     pub(super) fn hold_probe(&mut self, to: ReplyTo) {
-        match self.clients.has_lagging_reader(&self.core) {
-            true => self.held_probes.push((to, self.core.now.steady_ns)),
-            false => self.answer_count(to, 0),
+        if self.clients.has_lagging_reader(&self.core) {
+            self.held_probes.push((to, self.core.now.steady_ns))
+        } else {
+            self.answer_count(to, 0)
         }
     }
 
@@ -82,8 +83,8 @@ impl<D: Disk> Shard<D> {
     }
 
     fn answer_count(&mut self, to: ReplyTo, count: i64) {
-        let (core, _, mut way) = self.layers();
-        way.answer(core, to, |_, out| {
+        let (core, _, mut router) = self.layers();
+        router.answer(core, to, |_, out| {
             writer::integer(out, count);
             Reply::Ready
         });

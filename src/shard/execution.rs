@@ -553,7 +553,8 @@ impl<D: Disk> Execution<D> {
     /// Whether the log write is deferred because it would hold only repairs. A bootstrapping node receives every write
     /// as a repair, and a commit for each would cost as much as for a write that counts towards W.
     pub fn gathers_repairs(&mut self, core: &Core) -> bool {
-        let (now_us, since_us) = (core.now_us(), self.repairs_since_us.take());
+        let now_us = core.now_us();
+        let since_us = self.repairs_since_us.take();
         if self.store.has_only_repairs() && self.commits.is_empty() {
             let is_recent = |since_us: &u64| u128::from(now_us - since_us) < limits::REPAIRS_GATHER.as_micros();
             self.repairs_since_us = Some(since_us.unwrap_or(now_us)).filter(is_recent);

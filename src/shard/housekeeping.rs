@@ -50,8 +50,8 @@ impl<D: Disk> Shard<D> {
             return;
         }
         self.last_tick_ns = now;
-        let (core, execution, mut way) = self.layers();
-        execution.tick(core, &mut way);
+        let (core, execution, mut router) = self.layers();
+        execution.tick(core, &mut router);
         self.links.peers.tick(now / 1000);
         self.tick_links();
         if self.core.number == 0 {
@@ -107,13 +107,18 @@ impl<D: Disk> Shard<D> {
     /// reports the progress to the control plane.
     pub(super) fn follow_flushes(&mut self) {
         let view = &self.core.cluster.view;
-        let (proposal, dead) = (view.question, view.dead);
+        let proposal = view.question;
+        let dead = view.dead;
         let mut flush = self.flush;
         let has_transactions = self.execution.pause_for_flush(&self.core);
-        if let Some(newer) = proposal.filter(|_| proposal > flush.heard && !has_transactions) {
+        if let Some(newer) = proposal
+            && proposal > flush.heard
+            && !has_transactions
+        {
             self.execution.on_flush_begun(&self.core);
             let store = &mut self.execution.store;
-            (flush.heard, flush.stamped) = (proposal, store.engine_mut().stamp_above(newer.clock));
+            flush.heard = proposal;
+            flush.stamped = store.engine_mut().stamp_above(newer.clock);
             flush.has_databases = self.execution.has_databases();
         }
         if dead > flush.gone && self.execution.flush_to(&self.core, dead) {
@@ -191,7 +196,8 @@ impl<D: Disk> Shard<D> {
 
 impl<D: Disk> Shard<D> {
     fn count_backups(&mut self) {
-        let (node, counts) = (&self.core.node, &mut self.core.counts);
+        let node = &self.core.node;
+        let counts = &mut self.core.counts;
         if self.core.number == 0 && node.config.backup.target.is_some() {
             let uptime_s = self.core.now.unix_ms.saturating_sub(node.started_ms) / 1000;
             counts.set(Metric::BackupAgeSeconds, node.backups.age_s(self.core.now.unix_ms).unwrap_or(uptime_s));
@@ -205,7 +211,8 @@ impl<D: Disk> Shard<D> {
     fn count_lasting_faults(&mut self) {
         let core = &mut self.core;
         if core.number == 0 {
-            let (view, is_torn) = (&core.cluster.view, core.node.health.condition().trees == TreeHealth::Torn);
+            let view = &core.cluster.view;
+            let is_torn = core.node.health.condition().trees == TreeHealth::Torn;
             let is_missing = is_torn || view.may_lack_writes() || view.other_founding.is_some();
             core.counts.set(Metric::DataMissing, is_missing.into());
             core.counts.set(Metric::MembersBlockingGc, view.members_blocking_gc().len() as u64);

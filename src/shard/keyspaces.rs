@@ -41,7 +41,8 @@ impl<D: Disk> Shard<D> {
 
     /// Reports this core's ordered indexes to the node.
     pub(super) fn publish_ordered_indexes(&mut self) {
-        let (indexes, core) = (self.execution.engine().ordered_indexes(), &mut self.core);
+        let indexes = self.execution.engine().ordered_indexes();
+        let core = &mut self.core;
         if indexes.is_empty() && core.counts.get(Metric::OrderedIndexes) == 0 {
             return;
         }
@@ -56,7 +57,8 @@ impl<D: Disk> Shard<D> {
     pub(super) fn publish_keyspace_usage(&mut self, table: &Keyspaces) {
         let conflicts = self.engine().take_conflict_counts();
         for (usage, conflicts) in self.core.keyspace_usage.iter_mut().zip(conflicts) {
-            (usage.siblings, usage.discarded) = (conflicts.siblings, conflicts.discarded);
+            usage.siblings = conflicts.siblings;
+            usage.discarded = conflicts.discarded;
         }
         self.core.node.metrics.keyspaces.take_from(table, &mut self.core.keyspace_usage);
     }

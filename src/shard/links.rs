@@ -63,11 +63,11 @@ impl Links {
             }
             // A client's commands for one key keep their order, whatever their lengths.
             Channel::Data => {
-                let way = (channel, partition_of(bytes).unwrap_or(0).into());
+                let lane = (channel, partition_of(bytes).unwrap_or(0).into());
                 if may_wait(bytes) && self.peers.queued_bytes(peer) + bytes.len() <= limits::REPAIRS_GATHER_BYTES {
-                    self.peers.send_soon(peer, address, way, bytes, now_us)
+                    self.peers.send_soon(peer, address, lane, bytes, now_us)
                 } else {
-                    self.peers.send_in_lane(peer, address, way, bytes, now_us)
+                    self.peers.send_in_lane(peer, address, lane, bytes, now_us)
                 }
             }
             Channel::Command | Channel::Control if self.relay.take_request(core, peer, channel, bytes) => Ok(()),
@@ -91,7 +91,8 @@ impl Links {
 
     /// Like `send_message`, for a message or probe that flow control has admitted: the queue limits do not apply.
     pub(crate) fn send_behind_messages(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
-        let (address, now_us) = (core.cluster.address(peer.node), core.now_us());
+        let address = core.cluster.address(peer.node);
+        let now_us = core.now_us();
         self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
     }
 
@@ -106,7 +107,8 @@ impl Links {
             *used <= TRACKING_RESERVE_BYTES
         };
         if has_room && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX {
-            let (address, lane) = (core.cluster.address(peer.node), (Channel::Signal, TRACKING_LANE));
+            let address = core.cluster.address(peer.node);
+            let lane = (Channel::Signal, TRACKING_LANE);
             let _ = self.peers.send_in_lane(peer, address, lane, bytes, core.now_us());
         }
     }
@@ -144,7 +146,8 @@ impl Links {
 
     /// The totals over all links of this core.
     pub fn totals(&self) -> LinkTotals {
-        let (counters, counts) = (self.peers.counters(), self.peers.totals());
+        let counters = self.peers.counters();
+        let counts = self.peers.totals();
         LinkTotals {
             open: self.peers.len() as u64,
             queued_bytes: self.peers.links().map(|link| link.queued_bytes as u64).sum(),

@@ -36,7 +36,8 @@ impl<D: Disk> Shard<D> {
         }
         // Start behind the core that was served last, or a busy core would starve those with higher numbers.
         let last = self.last_served_core;
-        let (later, earlier) = (self.routing.mesh.others(), self.routing.mesh.others());
+        let later = self.routing.mesh.others();
+        let earlier = self.routing.mesh.others();
         for core in later.filter(|core| *core > last).chain(earlier.filter(|core| *core <= last)) {
             // Backpressure: while execution is stalled, requests stay in their queue, which stops their senders.
             while self.takes_requests() {
@@ -55,18 +56,19 @@ impl<D: Disk> Shard<D> {
 
     fn take_replies(&mut self, batch: &Batch) {
         let mut offset = 0;
-        let (core, _, mut way) = self.layers();
+        let (core, _, mut router) = self.layers();
         while let Some((token, reply, next)) = batch.reply(offset) {
             let to = ReplyTo::from_token(token);
             assert_ne!(to, ReplyTo::Nobody, "the request expects a reply");
-            way.reply(core, to, reply);
+            router.reply(core, to, reply);
             offset = next;
         }
     }
 
     fn serve_requests(&mut self, asker: u16, batch: &Batch) {
         assert_ne!(asker, self.core.number, "a core sends itself nothing through the mesh");
-        (self.core.unpublished, self.is_mesh_next) = (true, false);
+        self.core.unpublished = true;
+        self.is_mesh_next = false;
         self.core.start_timing();
         let mut offset = 0;
         loop {
@@ -76,7 +78,8 @@ impl<D: Disk> Shard<D> {
                 self.core.counts.add(Metric::MeshReceived, 1);
                 let mut forwarded = Forwarded::parse(asker, request);
                 forwarded.key = forwarded.row.key_argument_in(&forwarded.args).map(|at| {
-                    let (key, partition) = (forwarded.args[at], request.flags.partition());
+                    let key = forwarded.args[at];
+                    let partition = request.flags.partition();
                     self.execution.key(key, partition)
                 });
                 ahead.push(forwarded);

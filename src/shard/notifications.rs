@@ -37,7 +37,8 @@ const PUBLISHING_NS_MAX: u64 = 10_000_000;
 impl<D: Disk> Shard<D> {
     /// Adopts the setting of the node's newest view, which this core may not follow yet.
     pub(super) fn follow_event_classes(&mut self) {
-        let (view, core) = (self.core.node.view.get(), &mut self.core);
+        let view = self.core.node.view.get();
+        let core = &mut self.core;
         let mut classes = EventClasses(view.routes.event_classes().unwrap_or(0));
         if !view.is_standalone() || !core.cluster.is_standalone() {
             classes = classes.without(EventClasses::NEW);

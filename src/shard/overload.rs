@@ -78,7 +78,8 @@ impl<D: Disk> Shard<D> {
 
     #[cold]
     fn shed_late(&mut self) {
-        let (before, waiting) = (self.core.counts.get(Metric::CommandsShed), self.clients.waiting.len());
+        let before = self.core.counts.get(Metric::CommandsShed);
+        let waiting = self.clients.waiting.len();
         let end_ns = self.core.stopwatch_ns() + PHASE_NS;
         for _ in 0..waiting {
             let Some(index) = self.clients.next_late(&self.core) else { break };

@@ -43,13 +43,13 @@ impl<D: Disk> Shard<D> {
                     self.execution.on_tracking_frame(&self.core, &mut self.links, peer, &bytes);
                 }
                 Channel::Signal if is_outcome_frame(&bytes) => {
-                    let (core, execution, mut way) = self.layers();
-                    execution.on_outcome_frame(core, &mut way, peer, &bytes);
+                    let (core, execution, mut router) = self.layers();
+                    execution.on_outcome_frame(core, &mut router, peer, &bytes);
                 }
                 Channel::Signal => self.on_peer_signal(peer, &bytes),
                 Channel::Anchors => {
-                    let (core, execution, mut way) = self.layers();
-                    execution.on_snapshot_message(core, &mut way, peer, &bytes);
+                    let (core, execution, mut router) = self.layers();
+                    execution.on_snapshot_message(core, &mut router, peer, &bytes);
                 }
                 _ if self.links.relay.take_reply(peer, &bytes) => {}
                 _ => self.on_peer_reply(peer, &bytes),
@@ -74,10 +74,10 @@ impl<D: Disk> Shard<D> {
     /// Handles another node's reply to a part of a command.
     fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
-        let (core, _, mut way) = self.layers();
+        let (core, _, mut router) = self.layers();
         match reply {
-            Ok(reply) => way.reply(core, to, reply),
-            Err(text) => way.fail(core, to, &text),
+            Ok(reply) => router.reply(core, to, reply),
+            Err(text) => router.fail(core, to, &text),
         }
     }
 
@@ -91,16 +91,16 @@ impl<D: Disk> Shard<D> {
     /// Fails this core's own parts in flight to a node.
     fn fail_asked(&mut self, node: NodeId) {
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
-            let (core, _, mut way) = self.layers();
-            way.fail(core, to, &text);
+            let (core, _, mut router) = self.layers();
+            router.fail(core, to, &text);
         }
     }
 
     /// Fails the command parts that have timed out on other nodes.
     pub(super) fn expire_asked(&mut self) {
         while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
-            let (core, _, mut way) = self.layers();
-            way.fail(core, to, &text);
+            let (core, _, mut router) = self.layers();
+            router.fail(core, to, &text);
         }
     }
 

@@ -131,7 +131,9 @@ impl Gathered {
         }
         self.bytes.clear();
         self.keys.clear();
-        (self.reads_values, self.writes, self.has_paxos) = (false, false, false);
+        self.reads_values = false;
+        self.writes = false;
+        self.has_paxos = false;
     }
 }
 

@@ -14,9 +14,10 @@ impl<D: Disk> Shard<D> {
     /// Answers a question, which may come from another node.
     #[cold]
     pub(super) fn report(&mut self, request: &Request<'_>, to: ReplyTo) {
-        let (core, execution, mut way) = self.layers();
-        way.answer(core, to, |core, out| {
-            let (node, now_us) = (&core.node, core.now_us());
+        let (core, execution, mut router) = self.layers();
+        router.answer(core, to, |core, out| {
+            let node = &core.node;
+            let now_us = core.now_us();
             let report = match serde_json::from_slice(request.args[1]) {
                 Ok(Question::Load { seconds }) => load::report(node, now_us, seconds),
                 Ok(Question::History { seconds }) => load::report_history(node, now_us, seconds),

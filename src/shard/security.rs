@@ -31,7 +31,9 @@ impl<D: Disk> Shard<D> {
         let client = &mut self.clients.session(self.clients.of(connection)).requester.client;
         client.is_encrypted = true;
         let logs_in = self.core.node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in);
-        if let Some(name) = certified_name.filter(|_| logs_in) {
+        if let Some(name) = certified_name
+            && logs_in
+        {
             client.certified_user = Some(name.as_bytes().into());
             let was_default = client.authenticated;
             self.core.login(client).by_certificate();
@@ -47,7 +49,10 @@ impl<D: Disk> Shard<D> {
         self.on_connected(connection, (nowhere, nowhere));
         let client = &mut self.clients.session(self.clients.of(connection)).requester.client;
         self.core.node.unauthenticated.remove(client.id);
-        (client.is_internal, client.authenticated, client.user, client.no_evict) = (true, true, None, true);
+        client.is_internal = true;
+        client.authenticated = true;
+        client.user = None;
+        client.no_evict = true;
         client.name = b"backup".to_vec();
     }
 
@@ -78,7 +83,8 @@ impl<D: Disk> Shard<D> {
     /// that have lost a channel.
     #[cold]
     fn apply_users(&mut self) {
-        let (core, mut closing) = (&mut self.core, Vec::new());
+        let core = &mut self.core;
+        let mut closing = Vec::new();
         for (index, session) in self.clients.sessions.iter_mut().filter(|(_, session)| session.connection.is_some()) {
             let client = &mut session.requester.client;
             if client.is_internal || client.user.is_none() && client.may_be_rescued(&core.node.config) {
@@ -110,7 +116,8 @@ impl<D: Disk> Shard<D> {
 
     /// Renews the links after a reload of the secrets, and updates the metrics of links.
     pub(super) fn tick_links(&mut self) {
-        let (core, peers) = (&mut self.core, &mut self.links.peers);
+        let core = &mut self.core;
+        let peers = &mut self.links.peers;
         let reloads = core.node.secrets.reloads();
         if std::mem::replace(&mut self.secret_reloads, reloads) != reloads {
             peers.begin_renewal(core.now_us());

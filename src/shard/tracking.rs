@@ -40,8 +40,8 @@ impl<D: Disk> Shard<D> {
     fn run_tracking(&mut self) {
         self.pass_notices();
         for to in self.execution.step_tracking(&mut self.core, &mut self.links) {
-            let (core, _, mut way) = self.layers();
-            way.reply(core, to, writer::OK);
+            let (core, _, mut router) = self.layers();
+            router.reply(core, to, writer::OK);
         }
         loop {
             self.clients.release_pushes(&mut self.core);

@@ -56,10 +56,10 @@ impl<D: Disk> Shard<D> {
     }
 
     fn publish_and_reply(&mut self, messages: Args<'_>, to: ReplyTo, reply: &[u8]) {
-        let (core, _, mut way) = self.layers();
+        let (core, _, mut router) = self.layers();
         for message in messages.chunks(MESSAGE_ARGUMENTS) {
-            way.routing.publish_for_script(core, way.links, message);
+            router.routing.publish_for_script(core, router.links, message);
         }
-        way.reply(core, to, reply);
+        router.reply(core, to, reply);
     }
 }

@@ -29,15 +29,15 @@ impl<D: Disk> Shard<D> {
 
     fn run_transactions(&mut self) {
         for _ in 0..STEPS_MAX {
-            let (core, execution, mut way) = self.layers();
-            execution.step_transactions(core, &mut way);
+            let (core, execution, mut router) = self.layers();
+            execution.step_transactions(core, &mut router);
             while let Some(event) = self.execution.transactions.next_event() {
                 self.on_transaction_event(event);
             }
-            let (core, execution, mut way) = self.layers();
-            execution.carry_out(core, &mut way);
+            let (core, execution, mut router) = self.layers();
+            execution.carry_out(core, &mut router);
             for (to, envelope) in execution.transactions.drain_outgoing() {
-                way.routing.mesh.send_envelope(to, envelope);
+                router.routing.mesh.send_envelope(to, envelope);
             }
             if !execution.transactions.has_due() {
                 return;

@@ -13,6 +13,7 @@
 //!
 //! The README of this directory states the rules and invariants that comments name by letter and number.
 #![forbid(unsafe_code)]
+#![warn(clippy::match_bool)]
 
 pub mod anti_entropy;
 pub mod base;

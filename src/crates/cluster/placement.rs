@@ -155,7 +155,8 @@ impl Placement {
     }
 
     fn assign_all(&mut self) {
-        let (partitions, copies) = (u32::from(self.partitions), u32::try_from(self.copies).expect("it was a byte"));
+        let partitions = u32::from(self.partitions);
+        let copies = u32::try_from(self.copies).expect("it was a byte");
         let (zone_of, counts) = self.zones();
         let nodes: Vec<(u16, u16)> = self.members.iter().map(|m| m.weight.get()).zip(zone_of.iter().copied()).collect();
         let spreads = share::spreads(&counts, copies);

@@ -282,7 +282,8 @@ impl Replica {
         if context.store.partition_from(partition) != Some(partition) {
             return DigestReply::Unknown;
         }
-        let (key, is_owner) = (Key { bytes: &[], partition, hash }, counts_as_owner(context, partition));
+        let key = Key { bytes: &[], partition, hash };
+        let is_owner = counts_as_owner(context, partition);
         if is_owner && dot.is_some_and(|dot| context.store.has_only(&key, dot)) {
             return DigestReply::Same;
         }
@@ -372,7 +373,8 @@ impl Replica {
             return reply_with_object(context, from, asked, object);
         };
         let read = self.reads.get(handle).expect("just allocated");
-        (read.from, read.asked) = (Some(from), *asked);
+        read.from = Some(from);
+        read.asked = *asked;
         read.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
         read.object.get_or_insert_default().clear();
         homes.into_iter().for_each(|home| context.load(handle.token(0), home, key));
@@ -444,7 +446,8 @@ fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: ObjectVi
 /// promise only if no stored version is as new as the write.
 pub(crate) fn join_conflicts(earlier: Option<Dot>, further: Dot, written: Clock) -> Dot {
     let Some(earlier) = earlier else { return further };
-    let (newest, other) = (earlier.max(further), earlier.min(further));
+    let newest = earlier.max(further);
+    let other = earlier.min(further);
     if newest.actor == Actor::PROMISED && other.actor != Actor::PROMISED && other.clock >= written {
         return Dot::new(newest.clock, Actor::CLAIMS);
     }

@@ -299,7 +299,8 @@ impl Shard {
     /// The counters so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        let (incarnations_needed, probations) = (self.common.dots.needed(), self.common.latencies.probations);
+        let incarnations_needed = self.common.dots.needed();
+        let probations = self.common.latencies.probations;
         Counters { incarnations_needed, probations, ..self.common.counters }
     }
 
@@ -380,7 +381,8 @@ impl Shard {
         let context =
             &mut EventContext { now, store, routes, effects: &mut Effects::default(), common: &mut self.common };
         drain::begin(context, next);
-        let (drain, Parts { requests, replica, .. }) = (&context.common.drain, &self.parts);
+        let drain = &context.common.drain;
+        let Parts { requests, replica, .. } = &self.parts;
         let has_accept = || requests.has_accept(drain) || replica.has_accept(drain) || drain::expects_accept(context);
         !drain.is_running(now.steady_us) || !has_accept() || mutated(Mutation::RoutesChangeMidRound)
     }
@@ -527,7 +529,10 @@ impl Parts {
     fn on_unsent(&mut self, context: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
         let Some((session, request)) = asked_by(message) else { return };
         large_reads::on_unsent(context, Origin::Forward { from: to, session, request });
-        let Some(id) = Handle::of_request(request).filter(|_| session == context.common.session) else { return };
+        let Some(id) = Handle::of_request(request) else { return };
+        if session != context.common.session {
+            return;
+        }
         match id.kind {
             Kind::Put | Kind::WriteBatch | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
                 self.requests.on_unsent(context, id, to)
@@ -608,7 +613,9 @@ fn command_of<'a>(put: &Put<'a>, options: RequestOptions) -> PutCommand<'a> {
         own: put.own_last,
         own_is_alone: put.own_is_alone,
     };
-    let (origin, quorum, deadline_us) = (Origin::Client(put.client), put.quorum, put.deadline_us);
+    let origin = Origin::Client(put.client);
+    let quorum = put.quorum;
+    let deadline_us = put.deadline_us;
     PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden }
 }
 

@@ -88,7 +88,8 @@ impl<'a> Lookahead<'a> {
             if self.commands.len() == most {
                 return Then::More;
             }
-            let (rest, first) = (&input[end..], self.args.len());
+            let rest = &input[end..];
+            let first = self.args.len();
             let complete = if authenticated { parser.parse_complete(rest, |it| self.args.push(it)) } else { None };
             let consumed = match complete {
                 Some(consumed) => consumed,
@@ -113,11 +114,13 @@ impl<'a> Lookahead<'a> {
 
     /// Looks up the commands' rows and keys, and prefetches the keys.
     fn prefetch<D: Disk>(&mut self, dispatch: &Dispatch<'_, D>) {
-        let (mut writes, mut only_sets) = (false, true);
+        let mut writes = false;
+        let mut only_sets = true;
         for Ahead { args, known, .. } in &mut self.commands {
             let args = &self.args[args.clone()];
             let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { continue };
-            (known.row, known.key) = (Some(row), dispatch.own_key(row, args));
+            known.row = Some(row);
+            known.key = dispatch.own_key(row, args);
             writes |= row.writes();
             only_sets &= matches!(row.command(), Some(Command::Set | Command::SetEx | Command::PSetEx));
         }
@@ -274,17 +277,20 @@ fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     // Further large replies would only pile up behind the outstanding ones.
     let is_far_ahead = requester.replies.outstanding() > 0
         && core.reservations.burst_bytes(ReplyTo::Session { session: requester.index, slot: 0 }).is_some();
-    let blocked = match is_busy {
-        true => Blocked::Busy,
-        false if is_far_ahead => Blocked::Outstanding,
-        false => requester.why_blocked(),
+    let blocked = if is_busy {
+        Blocked::Busy
+    } else if is_far_ahead {
+        Blocked::Outstanding
+    } else {
+        requester.why_blocked()
     };
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 
 /// Replies with a protocol error, and closes the client.
 fn refuse<D: Disk>(dispatch: &mut Dispatch<'_, D>, error: &ProtocolError) {
-    let (core, requester) = (&mut *dispatch.core, &mut *dispatch.requester);
+    let core = &mut *dispatch.core;
+    let requester = &mut *dispatch.requester;
     core.counts.add(Metric::ProtocolErrors, 1);
     let client = &requester.client;
     tracing::debug!(core = core.number, client = client.id, peer = %client.peer, %error, "closing a client");

@@ -38,7 +38,8 @@ impl Clients {
     pub(super) fn hold_paused(&mut self, core: &mut Core, index: u32) {
         self.paused.insert(index);
         let session = self.sessions.get_mut(index);
-        let (client, bytes) = (&session.requester.client, session.unparsed_bytes());
+        let client = &session.requester.client;
+        let bytes = session.unparsed_bytes();
         if bytes > BLOCKED_INPUT_BYTES && self.input_bytes > input_bytes_max(core) {
             tracing::warn!(client = client.id, peer = %client.peer, bytes, "closing a paused client: memory-limit has no room for its input");
             core.counts.add(Metric::ProtocolErrors, 1);

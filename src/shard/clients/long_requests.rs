@@ -97,7 +97,9 @@ impl Clients {
         if input.len() + needed <= limits::SESSION_INPUT_FREE_BYTES {
             return true;
         }
-        let (requests, bytes_max, mib) = (&mut self.long_requests, input_bytes_max(core), input.len() >> 20);
+        let requests = &mut self.long_requests;
+        let bytes_max = input_bytes_max(core);
+        let mib = input.len() >> 20;
         if requests.is_privileged(index) && std::mem::replace(&mut requests.received_mib, mib) < mib {
             requests.note_progress(core);
         }
@@ -122,7 +124,8 @@ impl Clients {
 
     /// Queues a session whose request has no room. Returns false if the request is to be refused.
     pub(in crate::shard) fn await_room(&mut self, core: &Core, index: u32, needed: usize) -> bool {
-        let (requests, session) = (&mut self.long_requests, self.sessions.get_mut(index));
+        let requests = &mut self.long_requests;
+        let session = self.sessions.get_mut(index);
         let waits = !requests.is_stuck(core) && session.input.len() + needed <= input_bytes_max(core);
         if !waits {
             requests.privileged.take_if(|other| *other == index);
@@ -140,7 +143,8 @@ impl Clients {
 
     /// Notes that a session has run so many bytes of its buffered input.
     pub(in crate::shard) fn on_input_run(&mut self, core: &Core, index: u32, bytes: usize) {
-        let (requests, requester) = (&mut self.long_requests, &self.sessions.get_mut(index).requester);
+        let requests = &mut self.long_requests;
+        let requester = &self.sessions.get_mut(index).requester;
         let is_long = bytes >= limits::LONG_REQUEST_BYTES;
         if requests.privileged.take_if(|other| *other == index).is_some() || is_long {
             requests.note_progress(core);

@@ -69,7 +69,9 @@ impl PendingAcks {
 
     /// Quorums that have shrunk so far concern none of this connection's writes, unless a WAIT is still pending.
     fn skip_earlier_shrinking(&mut self) {
-        if let Some((count, seen)) = self.shrunk_writes.as_mut().filter(|_| self.waiting.is_empty()) {
+        if let Some((count, seen)) = self.shrunk_writes.as_mut()
+            && self.waiting.is_empty()
+        {
             *seen = count.load(Ordering::Acquire);
         }
     }

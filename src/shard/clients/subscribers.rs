@@ -44,7 +44,8 @@ impl Clients {
 
     /// The same for a message that may be the event of a key in a `partition`.
     pub(crate) fn deliver_in(&mut self, core: &mut Core, message: Message<'_>, partition: Option<u16>) -> usize {
-        let (mut given, mut slow) = (0, Vec::new());
+        let mut given = 0;
+        let mut slow = Vec::new();
         for (kind, name, clients) in core.listeners.of(message) {
             for &index in clients {
                 let on_core_port = self.sessions.get_mut(index).requester.client.on_core_port;
@@ -68,7 +69,8 @@ impl Clients {
     /// Publishes that event to the subscribers whose master has changed for another reason since the view `before`:
     /// a node was demoted, has recovered, has joined or leaves.
     pub(crate) fn tell_of_new_masters(&mut self, core: &mut Core, before: &ClusterView) {
-        let (view, preferred) = (Arc::clone(&core.cluster.view), core.runtime.sentinel_master);
+        let view = Arc::clone(&core.cluster.view);
+        let preferred = core.runtime.sentinel_master;
         if sentinel::may_switch(before, &view) {
             let is_lost = |node| view.member(node).is_some_and(|now| !now.is_up && now.role == Role::Active);
             self.publish_switch(core, |host| {
@@ -79,7 +81,8 @@ impl Clients {
 
     /// Sends each subscriber of `+switch-master` from the member that `old_master` gives for its host to its master.
     fn publish_switch<'a>(&mut self, core: &mut Core, old_master: impl Fn(IpAddr) -> Option<&'a MemberView>) {
-        let (mut slow, preferred) = (Vec::new(), core.runtime.sentinel_master);
+        let mut slow = Vec::new();
+        let preferred = core.runtime.sentinel_master;
         let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
         for (kind, name, clients) in core.listeners.of(watched) {
             for &index in clients {

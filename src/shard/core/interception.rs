@@ -36,7 +36,8 @@ impl Interception {
 impl Core {
     /// Runs this core's part of MONITOR, CLIENT PAUSE or CLIENT UNPAUSE.
     pub(in crate::shard) fn change_interception(&mut self, command: Command, args: Args<'_>) {
-        let (now_us, interception) = (self.now_us(), &mut self.interception);
+        let now_us = self.now_us();
+        let interception = &mut self.interception;
         match command {
             Command::Monitor => {}
             Command::ClientUnpause => interception.pause = None,

@@ -80,7 +80,8 @@ impl Notifier {
     pub(in crate::shard) fn take_ready(&mut self) -> Events {
         self.has_ready = false;
         let end = self.pending.iter().rposition(|(after, _)| after.is_none()).map_or(0, |last| last + 1);
-        let (mut ready, mut waiting_keys) = (Events::default(), BTreeSet::<&[u8]>::new());
+        let mut ready = Events::default();
+        let mut waiting_keys = BTreeSet::<&[u8]>::new();
         for (after, events) in &mut self.pending[..end] {
             if after.is_none() && !events.iter().any(|event| waiting_keys.contains(event.key)) {
                 ready.append(events);

@@ -114,9 +114,10 @@ impl Reservations {
             is_queued: false,
         });
         memory.needed_bytes = memory.needed_bytes.max(bytes * copies);
-        let has_room = match is_in_burst && memory.reservation.bytes() == 0 {
-            true => memory.reservation.try_grow_in_turn(memory.needed_bytes),
-            false => memory.reservation.try_grow(memory.needed_bytes),
+        let has_room = if is_in_burst && memory.reservation.bytes() == 0 {
+            memory.reservation.try_grow_in_turn(memory.needed_bytes)
+        } else {
+            memory.reservation.try_grow(memory.needed_bytes)
         };
         if !has_room {
             memory.reservation.set(0);

@@ -101,7 +101,8 @@ impl Tracer {
 impl Recording {
     fn open(&mut self, operation: Operation, step: &str, detail: String, now_us: u64) {
         if self.spans.len() < SPANS_MAX {
-            let (step, core) = (step.to_owned(), self.core);
+            let step = step.to_owned();
+            let core = self.core;
             self.spans.push(Span { operation, step, detail, core, start_us: now_us, duration_us: None });
         }
     }

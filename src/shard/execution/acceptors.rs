@@ -42,7 +42,8 @@ impl Majority {
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
-    let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
+    let view = &core.cluster.view;
+    let quorum = read_quorum(core, target);
     view.routes.supports(Feature::Paxos) && core.suspects.can_prepare(&*view.routes, view.own, &target.key, quorum)
         || awaits_replica_states(view, target.key.partition)
 }
@@ -50,7 +51,9 @@ pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
 /// Whether a majority is reachable, but too few nodes for the command's W. A write outside Paxos would wait for the
 /// same nodes as a Paxos round, and then not be exact.
 pub(super) fn must_wait_for_acceptors(core: &Core, target: Target<'_>) -> bool {
-    let (view, partition, quorum) = (&core.cluster.view, target.key.partition, read_quorum(core, target));
+    let view = &core.cluster.view;
+    let partition = target.key.partition;
+    let quorum = read_quorum(core, target);
     let nodes = view.members.iter().filter(|member| member.is_up).count();
     let lacks_nodes = nodes < quorum.w.into() || reachable_replicas(core, partition).count() < quorum.pw.into();
     lacks_nodes && view.routes.supports(Feature::Paxos) && are_enough(&*view.routes, view.own, partition, quorum.n)
@@ -66,7 +69,8 @@ pub(super) fn round_options(core: &Core, target: Target<'_>) -> RequestOptions {
 /// Whether a unanimous quorum lacks only the replica states of members that have just joined, and are being polled.
 fn awaits_replica_states(view: &ClusterView, partition: u16) -> bool {
     let routes = &view.routes;
-    let (replicas, unknown) = (routes.owners(partition), routes.ghosts(partition));
+    let replicas = routes.owners(partition);
+    let unknown = routes.ghosts(partition);
     let is_live = |node: &NodeId| routes.is_up(*node) && view.member(*node).is_some_and(|it| it.role == Role::Active);
     !unknown.is_empty()
         && routes.supports(Feature::UnanimousQuorum)
@@ -78,7 +82,8 @@ fn awaits_replica_states(view: &ClusterView, partition: u16) -> bool {
 pub(super) fn hears_quorum(core: &Core, target: Target<'_>) -> bool {
     let view = &core.cluster.view;
     let is_heard = |replica: &NodeId| view.member(*replica).is_some_and(|member| member.silent_since_ms.is_none());
-    let (partition, replicas) = (target.key.partition, view.routes.owners(target.key.partition));
+    let partition = target.key.partition;
+    let replicas = view.routes.owners(target.key.partition);
     let acceptors = replicas.iter().filter(|replica| view.routes.is_complete_replica(partition, **replica));
     let needed = usize::from(promises_needed(read_quorum(core, target)));
     replicas.iter().all(is_heard) || acceptors.filter(|acceptor| is_heard(acceptor)).count() >= needed
@@ -87,7 +92,8 @@ pub(super) fn hears_quorum(core: &Core, target: Target<'_>) -> bool {
 /// Whether all replicas of the key are up, and some are partial. No acceptor is spare then, so a round waits whenever
 /// two of them disagree on the routes.
 pub(super) fn is_bootstrapping(core: &Core, target: Target<'_>) -> bool {
-    let (routes, partition) = (&core.cluster.view.routes, target.key.partition);
+    let routes = &core.cluster.view.routes;
+    let partition = target.key.partition;
     let replicas = routes.owners(partition);
     has_majority(core, target)
         && replicas.iter().all(|replica| routes.is_up(*replica))

@@ -42,7 +42,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn list_versions(&self, core: &Core, partition: u16, from: u64, out: &mut Vec<u8>) {
-        let (mut reply, mut keys) = (Vec::new(), Vec::new());
+        let mut reply = Vec::new();
+        let mut keys = Vec::new();
         let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
         let next = self.engine().scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put);
         put_varint(&mut reply, next.unwrap_or(0));
@@ -56,8 +57,9 @@ fn own_partition(core: &Core, request: &Request<'_>) -> Result<u16, String> {
     let Replica { node, partition } = Replica::parse(request.args, core.map.partitions())?;
     let view = &core.cluster.view;
     let is_here = node == view.own && core.map.core_of(partition) == core.number;
-    match is_here && (core.cluster.is_standalone() || view.routes.is_complete_replica(partition, node)) {
-        true => Ok(partition),
-        false => Err(format!("NOQUORUM node {node} is no complete replica of partition {partition}: send it again")),
+    if is_here && (core.cluster.is_standalone() || view.routes.is_complete_replica(partition, node)) {
+        Ok(partition)
+    } else {
+        Err(format!("NOQUORUM node {node} is no complete replica of partition {partition}: send it again"))
     }
 }

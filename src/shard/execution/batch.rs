@@ -102,7 +102,8 @@ pub(super) fn run_handler(
     panics::enter_command(request.row.name);
     core.collections.needs_thread = false;
     core.collections.needs_transaction = false;
-    let (default_expiry_ms, caller) = (request.policy.default_expiry_ms(core.now.unix_ms), request.asker.into());
+    let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
+    let caller = request.asker.into();
     let scope = Scope { default_expiry_ms, caller, waiters, ..core.scope(Some(request.the_key().bytes)) };
     call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
 }
@@ -157,7 +158,8 @@ impl<'a, D: Disk> Batch<'a, D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<(), Missing> {
-        let (waiters, reply_start) = (self.consult_observers(core, request), out.len());
+        let waiters = self.consult_observers(core, request);
+        let reply_start = out.len();
         let ran = run_handler(core, request, &mut self.source, waiters, out).map(|change| self.change = change);
         if self.observers.may_track(request) {
             self.track(core, request, false);
@@ -178,7 +180,9 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Runs a command on the changes of those before it.
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
-        let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(core, request));
+        let mode = self.mode;
+        let object = self.source.object;
+        let waiters = self.consult_observers(core, request);
         let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
         let finished = self.finished.take();
         if finished.is_some() {
@@ -326,7 +330,8 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Returns the number of tasks that have run; 0 if the reply of the first has found no room.
     fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, NotLoaded> {
         let began_ns = core.timing_started_ns();
-        let (mut event_bytes, mut is_overdrawn) = (0, false);
+        let mut event_bytes = 0;
+        let mut is_overdrawn = false;
         for (at, task) in round.tasks.iter_mut().enumerate().filter(|_| !round.has_applied) {
             let may_end = at > 0 && round.doubt.is_none();
             let has_many_events = event_bytes > core.collections.events.bytes_max;
@@ -363,7 +368,8 @@ impl<'a, D: Disk> Batch<'a, D> {
         let has_large_edits = self.has_large_edits();
         let Some(object) = &self.source.object else { return has_large_edits };
         // The read has looked for the writes of the first task's connection only.
-        let (client, hash) = (task.target().asker.client, self.source.key.key.hash);
+        let client = task.target().asker.client;
+        let hash = self.source.key.key.hash;
         let own = own_writes.last(client, hash);
         let is_large = object.encoded().len() > LARGE_ROOT_BYTES && self.change.is_of_tree();
         let time_max = if is_large { LARGE_ROOT_RUNS } else { limits::SHARED_CLAIM_RUNS };
@@ -389,7 +395,8 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
                 self.birth = None;
                 // The write was admitted before, and its client will get that reply. Its scripts have ended in time.
-                let (fullness, slice) = (self.fullness.take(), core.scripts.slice.take());
+                let fullness = self.fullness.take();
+                let slice = core.scripts.slice.take();
                 let command = task.command().expect("a client has written");
                 let result = command.with(|request| self.run(core, request, &mut Vec::new()));
                 self.fullness = fullness;
@@ -486,7 +493,8 @@ fn refusal(
         _ => change.collection_type(),
     }?;
     if !core.cluster.view.routes.supports(Feature::Collections) {
-        let (title, mut error) = (request.row.title(), Vec::new());
+        let title = request.row.title();
+        let mut error = Vec::new();
         let subject = if request.command() == Command::Exec { "A collection" } else { &title };
         table::refuse(&mut error, subject, &OLD_FORMAT);
         return Some(error);

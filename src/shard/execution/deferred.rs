@@ -67,9 +67,10 @@ impl Folded {
                 value: stored.unwrap_or_default().to_vec(),
             };
         };
-        let mut value = match map.is_cumulative() || !has_expired(map.expires_at_ms(), now_ms) {
-            true => map.encode(),
-            false => Collection::empty(map.of_type()).packed().to_vec(),
+        let mut value = if map.is_cumulative() || !has_expired(map.expires_at_ms(), now_ms) {
+            map.encode()
+        } else {
+            Collection::empty(map.of_type()).packed().to_vec()
         };
         let expires_at_ms = match ExpirySummary::of(&value) {
             Some(summary) => summary.record_expiry_ms(),
@@ -124,7 +125,8 @@ pub(super) fn defer(
     change: &Change,
     edits: &Edits,
 ) -> Option<Change> {
-    let (now_ms, stored) = (object.now_ms, object.unfolded());
+    let now_ms = object.now_ms;
+    let stored = object.unfolded();
     let map = folded_map(&stored, now_ms);
     let (new, expires_at_ms) = match *change {
         Change::None => return None,
@@ -149,10 +151,8 @@ pub(super) fn defer(
         let last: BTreeMap<_, Dot> = object.deferred().map(|sibling| (sibling.dot.actor, sibling.dot)).collect();
         changes.required = last.into_values().collect();
     }
-    let expires_at_ms = match map.is_cumulative() {
-        true => 0,
-        false => set_expiry_effect(&mut changes, object, default_expiry_ms),
-    };
+    let expires_at_ms =
+        if map.is_cumulative() { 0 } else { set_expiry_effect(&mut changes, object, default_expiry_ms) };
     Some(Change::Set { value: NewValue::Collection(changes.encode()), expires_at_ms })
 }
 

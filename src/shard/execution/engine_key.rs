@@ -126,9 +126,10 @@ impl<'a, D: Disk> EngineKey<'a, D> {
 
     #[inline]
     pub(super) fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
-        let written = match self.is_admitted {
-            true => self.engine.put_admitted(self.key, value, expires_at_ms, None, self.now_ms),
-            false => self.engine.put(self.key, value, expires_at_ms, self.now_ms),
+        let written = if self.is_admitted {
+            self.engine.put_admitted(self.key, value, expires_at_ms, None, self.now_ms)
+        } else {
+            self.engine.put(self.key, value, expires_at_ms, self.now_ms)
         };
         self.after = written.map_err(Unwritten::Refused)?.after;
         Ok(())

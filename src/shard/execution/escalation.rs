@@ -90,7 +90,8 @@ fn transaction_of(core: &mut Core, command: &Parked) -> Result<Transaction, Vec<
         let script = row.command().filter(|_| row.route == Route::Script).map(|eval| core.scripts.find(eval, args));
         script.transpose().map(|script| Statement { row, database, args: OwnedArgs::of(args), script })
     };
-    let (mut args, mut watched) = (command.arguments(), Vec::new());
+    let mut args = command.arguments();
+    let mut watched = Vec::new();
     let statements = if command.row.route == Route::Script {
         if let Some(name) = name {
             args[scripts::KEY_ARGUMENT] = Database::split(name).1;

@@ -50,10 +50,12 @@ impl<D: Disk> Execution<D> {
         // Two cores that assign dots for one partition could give the same dot to two writes.
         assert_eq!(core.map.core_of(request.partition), core.number, "one core runs the commands of a partition");
         if core.hot_keys.is_sample_due() {
-            let (key, random) = (request.the_key(), core.next_random());
+            let key = request.the_key();
+            let random = core.next_random();
             core.hot_keys.sample(key.hash, key.bytes, random);
         }
-        let (mut keyspace, resolved) = (None, &mut None);
+        let mut keyspace = None;
+        let resolved = &mut None;
         let request = if core.cluster.keyspaces.is_default() {
             request
         } else {
@@ -94,7 +96,8 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
-        let (id, hash) = (request.queue(), request.the_key().hash);
+        let id = request.queue();
+        let hash = request.the_key().hash;
         // The engine knows nothing of other nodes or contexts.
         if !core.cluster.is_standalone() || matches!(request.row.route, Route::Protocol) || request.carries_context() {
             let may_be_held = core.cluster.is_standalone() || !self.local.open.is_empty();
@@ -297,7 +300,9 @@ impl<D: Disk> Execution<D> {
             self.supersede_writes(core, id);
         }
         while let Some(first) = self.queues.take_first(id) {
-            let (to, fetched, mut blocked) = (first.command.to, fetched.take(), None);
+            let to = first.command.to;
+            let fetched = fetched.take();
+            let mut blocked = None;
             answers.answer(core, to, |core, out| {
                 let started =
                     first.command.with(|request| self.start(core, request, Position::First, fetched, to, out));

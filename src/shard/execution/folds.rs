@@ -63,7 +63,10 @@ pub(super) fn has_majority(core: &Core, partition: u16) -> bool {
 /// The value that a background round writes to age its key's metadata, if that is due at a GC horizon. `clock` is the
 /// store's, which follows the cluster even if this node's wall clock is slow.
 pub(super) fn collected(object: &ReadObject<'_>, horizon: Clock, clock: Clock) -> Option<Vec<u8>> {
-    let stored = object.shown_or_retained().filter(|_| !object.is_folded() && !object.has_rivals())?.value?;
+    if object.is_folded() || object.has_rivals() {
+        return None;
+    }
+    let stored = object.shown_or_retained()?.value?;
     or_map::collect_garbage(
         stored,
         horizon,
@@ -138,8 +141,8 @@ impl<D: Disk> Execution<D> {
 
     fn examine_pinned(&mut self, core: &Core, record: &Fetched) {
         let Ok(record) = record.as_ref().map(|record| record.view()) else { return };
-        let (key, mut bytes) =
-            (Key { bytes: record.key(), partition: record.partition(), hash: record.hash() }, vec![]);
+        let key = Key { bytes: record.key(), partition: record.partition(), hash: record.hash() };
+        let mut bytes = vec![];
         encode_object(&record.context(), record.siblings(), &mut bytes);
         self.observers.intents.on_store(&key, &bytes);
         if !has_majority(core, key.partition) {
@@ -152,7 +155,9 @@ impl<D: Disk> Execution<D> {
         let bytes = without_flushed(&bytes, core.cluster.view.dead);
         let object = ReadObject::new(&bytes, core.now.unix_ms);
         let is_first = reachable_replicas(core, key.partition).next() == Some(core.cluster.view.own);
-        if let Some(record) = object.shown().and_then(|shown| CommitRecord::decode(shown.value?)).filter(|_| is_first) {
+        if let Some(record) = object.shown().and_then(|shown| CommitRecord::decode(shown.value?))
+            && is_first
+        {
             return self.transactions.sweep_record(core, key.partition, record);
         }
         let is_due = object.next_collection().is_some_and(|due| due <= self.horizon_for_folds(core, key.partition));

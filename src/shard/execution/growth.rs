@@ -29,7 +29,8 @@ pub(super) struct GrowthCheck {
 impl<D: Disk> TreeSource<'_, D> {
     /// The rule for a change of the stored key at a fullness.
     pub(super) fn growth_limit(&self, fullness: Fullness) -> GrowthLimit {
-        let (engine, key) = (&*self.key.engine, self.key.key);
+        let engine = &*self.key.engine;
+        let key = self.key.key;
         GrowthLimit {
             fullness,
             is_new_key: !self.object.map_or_else(|| engine.has_entry(key), |object| object.latest().is_some()),
@@ -57,7 +58,8 @@ impl GrowthCheck {
         out: &mut Vec<u8>,
         command: impl FnOnce(&mut Core, &mut Draft<'_>, &mut Vec<u8>) -> Result<Change, NotLoaded>,
     ) -> Result<Change, NotLoaded> {
-        let (reply_start, now_ms) = (out.len(), core.now.unix_ms);
+        let reply_start = out.len();
+        let now_ms = core.now.unix_ms;
         let additions_before = core.collections.additions.as_ref().map_or(0, Vec::len);
         // The savepoint of a tree. A further draft keeps the command from editing a packed collection in place.
         if let Some(open) = draft.tree() {
@@ -72,7 +74,9 @@ impl GrowthCheck {
         if !self.has_refused {
             return result;
         }
-        if let Some(open) = draft.tree().filter(|_| !mutated(Mutation::RefusedGrowthStays)) {
+        if let Some(open) = draft.tree()
+            && !mutated(Mutation::RefusedGrowthStays)
+        {
             open.roll_back();
             open.obstacle = Default::default();
         }

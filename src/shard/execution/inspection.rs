@@ -55,8 +55,9 @@ impl<D: Disk> Execution<D> {
             Some(Ok(record)) => Some(record),
         };
         while let Some(&target) = inspection.unread.last() {
-            let (own, record, mut bytes) =
-                (self.key(&inspection.name, inspection.partition), record.take(), Vec::new());
+            let own = self.key(&inspection.name, inspection.partition);
+            let record = record.take();
+            let mut bytes = Vec::new();
             let key = target.map_or(Some(own), |target| self.engine().hint_key(&own, target));
             if let Some(ObjectFound::OnDisk(plan)) =
                 key.map(|key| self.engine_mut().object_with(&key, record, &mut bytes))

@@ -57,7 +57,8 @@ impl LongCommand {
     }
 
     pub(super) fn run(&mut self) {
-        let (command, mut scripts) = (&self.command, new_interpreter(&self.node, self.script_ms_max));
+        let command = &self.command;
+        let mut scripts = new_interpreter(&self.node, self.script_ms_max);
         scripts.pinned = self.script.take();
         panics::enter_command(command.row.name);
         let scope = Scope {

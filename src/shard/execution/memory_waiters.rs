@@ -116,7 +116,8 @@ impl<D: Disk> Execution<D> {
             }
             let budget = &core.node.memory_budget;
             let bytes = (parts * bytes).min(REPLY_COPIES * budget.command_bytes_max()).max(bytes);
-            let (client, place) = (command.asker.client, place_of(command.to));
+            let client = command.asker.client;
+            let place = place_of(command.to);
             budget.enqueue(MemoryRequest { client, place, core: core.number, ticket, bytes }, core.now_us());
         }
     }
@@ -144,7 +145,8 @@ impl<D: Disk> Execution<D> {
     /// Queues a quorum read whose reply has found no room.
     #[cold]
     pub(super) fn repeat_read(&mut self, core: &mut Core, request: &Request<'_>, number: u64, to: ReplyTo) -> Reply {
-        let (task, is_long) = (Task::of(request, CommitMode::QuorumRead, to), core.collections.needs_thread);
+        let task = Task::of(request, CommitMode::QuorumRead, to);
+        let is_long = core.collections.needs_thread;
         self.push_command(core, Task { is_on_collection: true, is_long, read_number: Some(number), ..task });
         Reply::Later
     }
@@ -167,7 +169,8 @@ impl<D: Disk> Execution<D> {
         let combines =
             core.reservations.is_large(command.bytes()) && unit::has_excerpts(command.row, &command.arguments());
         let bytes = self.record_bytes(core, &command.target().key).max(if combines { command.bytes() } else { 0 });
-        let (to, client) = (command.to, command.asker.client);
+        let to = command.to;
+        let client = command.asker.client;
         core.reservations.try_reserve(to, bytes, mode.record_copies()) && core.reservations.try_renew(to)
             || self.hold_tasks(core, hash, to, client, if combines { Place::First } else { place_of(to) })
     }

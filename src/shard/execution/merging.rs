@@ -44,7 +44,8 @@ impl<D: Disk> Execution<D> {
         write_set: &mut WriteSet,
         edits: &Edits,
     ) {
-        let (now_ms, tree_map) = (object.now_ms, write_set.tree_map.take());
+        let now_ms = object.now_ms;
+        let tree_map = write_set.tree_map.take();
         let old = tree_map.as_deref().and_then(value::collection_of).map(OrMap::of).or_else(|| object.merging_map());
         let absent = || Some(OrMap::absent(write_set.change.collection_type()?, now_ms));
         let Some(mut map) = old.or_else(absent).map(|map| in_cluster_format(core, map)) else { return };

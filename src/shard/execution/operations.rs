@@ -144,9 +144,10 @@ impl Operations {
     /// Whether `count` more requests may begin.
     #[inline]
     pub(super) fn has_room_for(&self, count: usize) -> bool {
-        let (used, size) = match self.uses_reserve {
-            true => (self.reserved, limits::RESERVED_COMMANDS_MAX),
-            false => (self.in_window(), self.window.size()),
+        let (used, size) = if self.uses_reserve {
+            (self.reserved, limits::RESERVED_COMMANDS_MAX)
+        } else {
+            (self.in_window(), self.window.size())
         };
         used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
     }
@@ -161,7 +162,8 @@ impl Operations {
         purpose: Purpose,
     ) -> ClientToken {
         self.value_bytes += written.value_bytes;
-        let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
+        let client = target.asker.client;
+        let Key { partition, hash, .. } = target.key;
         let quorum = || quorum(core, target.asker, target.policy);
         let class = match &purpose {
             Purpose::Read(..) | Purpose::CartRead(_) if quorum().r == 1 => RequestClass::ReadOne,
@@ -180,8 +182,10 @@ impl Operations {
         let is_reserved = self.uses_reserve;
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
-        let (began_us, is_lww) = (core.now_us(), target.policy.is_lww());
-        let (is_cart, consistency) = (is_cart(core, target.policy), target.asker.consistency);
+        let began_us = core.now_us();
+        let is_lww = target.policy.is_lww();
+        let is_cart = is_cart(core, target.policy);
+        let consistency = target.asker.consistency;
         let operation = Operation {
             to,
             client,

@@ -220,7 +220,8 @@ impl OwnWrites {
     fn leave_chain(&mut self, number: u32) {
         let Entry { client, hash, next, .. } = self.entries[number as usize];
         let head = self.head_of(client, hash);
-        let (mut marks, mut is_found) = (0, self.heads[head].first == number);
+        let mut marks = 0;
+        let mut is_found = self.heads[head].first == number;
         if is_found {
             self.heads[head].first = next;
         }
@@ -228,9 +229,11 @@ impl OwnWrites {
         while other != NONE {
             let entry = &mut self.entries[other as usize];
             if entry.next == number {
-                (entry.next, is_found) = (next, true);
+                entry.next = next;
+                is_found = true;
             }
-            (marks, other) = (marks | mark_of(entry.hash), entry.next);
+            marks |= mark_of(entry.hash);
+            other = entry.next;
         }
         assert!(is_found, "an entry is in the chain of its key");
         self.heads[head].marks = marks;
@@ -255,7 +258,8 @@ impl OwnWrites {
         let before = std::mem::replace(&mut self.newest, number);
         assert_ne!(before, number, "an entry is in the list once");
         let entry = &mut self.entries[number as usize];
-        (entry.older, entry.newer) = (before, NONE);
+        entry.older = before;
+        entry.newer = NONE;
         match before {
             NONE => self.oldest = number,
             before => self.entries[before as usize].newer = number,

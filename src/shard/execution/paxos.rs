@@ -308,9 +308,10 @@ impl<D: Disk> Execution<D> {
     fn begin_urgent_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
         let mut others = VecDeque::new();
         while let Some(hash) = self.tasks.due.pop_front() {
-            match self.transactions.is_urgent(hash) && self.replication.has_room() {
-                true => self.begin_batch(core, answers, hash),
-                false => others.push_back(hash),
+            if self.transactions.is_urgent(hash) && self.replication.has_room() {
+                self.begin_batch(core, answers, hash)
+            } else {
+                others.push_back(hash)
             }
         }
         self.tasks.due = others;
@@ -402,7 +403,8 @@ impl<D: Disk> Execution<D> {
         object: ReadObject<'_>,
         reach: Reach,
     ) {
-        let (hash, partition) = (round.hash, round.target().key.partition);
+        let hash = round.hash;
+        let partition = round.target().key.partition;
         if round.mode == CommitMode::QuorumRead && object.needs_fold() {
             round.tasks[0].least_mode = CommitMode::Quorum;
             return self.tasks.retry(hash, round.tasks);
@@ -411,7 +413,8 @@ impl<D: Disk> Execution<D> {
             && self.tasks.of(hash).majority != Majority::Unusable
             && !mutated(Mutation::DeleteWithoutPaxos)
         {
-            let (routes, quorum) = (&*core.cluster.view.routes, read_quorum(core, round.target()));
+            let routes = &*core.cluster.view.routes;
+            let quorum = read_quorum(core, round.target());
             let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, partition, quorum);
             if is_heard || has_majority(core, round.target()) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
@@ -513,7 +516,9 @@ impl<D: Disk> Execution<D> {
             batch.source.watched_version = preparation.watched_version(&object).map(Box::new);
         }
         batch.fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
-        if let Some(doubt) = round.doubt.as_ref().filter(|_| !mutated(Mutation::RefusedAfterDoubt)) {
+        if let Some(doubt) = round.doubt.as_ref()
+            && !mutated(Mutation::RefusedAfterDoubt)
+        {
             batch.fullness = batch.fullness.min(doubt.fullness);
         }
         round.fullness = batch.fullness;

@@ -26,7 +26,8 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 /// client has not set shrinks to the partition's reachable replicas.
 #[inline(always)]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
-    let (view, quorum) = (&core.cluster.view, quorum(core, target.asker, target.policy));
+    let view = &core.cluster.view;
+    let quorum = quorum(core, target.asker, target.policy);
     if !core.cluster.serves_cut_off(target.policy) {
         return quorum;
     }

@@ -58,7 +58,9 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn get(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo) -> Reply {
         core.count_call(request.row, request.args, &[]);
-        let (row, protocol, with_context) = (request.row, request.protocol, request.carries_context());
+        let row = request.row;
+        let protocol = request.protocol;
+        let with_context = request.carries_context();
         self.begin_read(core, request, Reader::Get { row, protocol, with_context }, to)
     }
 
@@ -404,7 +406,8 @@ impl<D: Disk> Execution<D> {
         object: ReadObject<'_>,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let (args, reply_start) = (command.arguments(), out.len());
+        let args = command.arguments();
+        let reply_start = out.len();
         let request = &Request::of(command, &args);
         core.start_timing();
         if self.trees.cache.is_ahead_of(request.the_key().hash, &object) {
@@ -466,7 +469,8 @@ impl<D: Disk> Execution<D> {
                 unreachable!("a read is answered with an object")
             }
         };
-        let (id, own) = (QueueId::new(client, hash), written.own);
+        let id = QueueId::new(client, hash);
+        let own = written.own;
         self.own_writes.note(client, hash, own);
         if is_cart {
             self.note_cart_write(core, client, hash, written);

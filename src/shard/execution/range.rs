@@ -24,7 +24,8 @@ impl<D: Disk> Execution<D> {
 
     fn keys_of_range(&mut self, core: &Core, request: &Request<'_>) -> Result<Vec<Vec<u8>>, String> {
         let (options, partitions) = range::parse_part(request.database, request.args)?;
-        let (view, owned) = (&core.cluster.view, core.map.owned(core.number));
+        let view = &core.cluster.view;
+        let owned = core.map.owned(core.number);
         let place = || format!("node {} core {}", view.own, core.number);
         for partition in partitions.iter() {
             let may_answer = || match request.partition {

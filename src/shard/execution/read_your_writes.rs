@@ -87,7 +87,8 @@ impl<D: Disk> Execution<D> {
 
     /// The connection's writes that the read of a cart lacks.
     fn missed_cart_writes(&self, core: &Core, target: Target<'_>, object: &ReadObject<'_>, reach: Reach) -> Vec<Dot> {
-        let (client, hash) = (target.asker.client, target.key.hash);
+        let client = target.asker.client;
+        let hash = target.key.hash;
         let last = self.own_writes.last(client, hash).filter(|own| misses_own_write(core, object, reach, *own));
         let dots = self.own_writes.cart_writes(client, hash, core.now.unix_ms).chain(last.map(|own| own.dot));
         dots.filter(|dot| !object.covers(*dot) && self.is_traceable(core, target.key.partition, *dot)).collect()

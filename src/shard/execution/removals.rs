@@ -117,9 +117,10 @@ impl<D: Disk> Execution<D> {
             }
             let Some((removal, name)) = self.engine_mut().removals().pop_named() else { break };
             let removed = RemovedKey { removal, name };
-            match written.is_some_and(|key| *key.bytes == *removed.name) {
-                true => removed.announce(core),
-                false => self.check_removal(core, removed),
+            if written.is_some_and(|key| *key.bytes == *removed.name) {
+                removed.announce(core)
+            } else {
+                self.check_removal(core, removed)
             }
         }
         while self.removals.in_flight + self.removals.due.len() < IN_FLIGHT_MAX

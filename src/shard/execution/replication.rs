@@ -326,7 +326,8 @@ impl<D: Disk> Execution<D> {
 
     /// Passes a new view's placement and replica states to the protocol. Call it before any other event of that view.
     pub fn follow(&mut self, core: &Core) {
-        let (now, view) = (core.protocol_now(), &core.cluster.view);
+        let now = core.protocol_now();
+        let view = &core.cluster.view;
         let decided = view.decided.get(usize::from(core.number)).copied().unwrap_or(0);
         let Replication { shard, effects, .. } = &mut self.replication;
         shard.follow(now, decided, &mut self.store, &*view.routes, effects);
@@ -342,7 +343,8 @@ impl<D: Disk> Execution<D> {
 
     /// Ends a prepared round, and answers `token` with whether its read still holds.
     pub(super) fn validate_round(&mut self, core: &Core, prepare: ClientToken, token: ClientToken, hash: u128) {
-        let (Replication { shard, effects, .. }, now) = (&mut self.replication, core.protocol_now());
+        let Replication { shard, effects, .. } = &mut self.replication;
+        let now = core.protocol_now();
         shard.validate_round(now, prepare, token, hash, &mut self.store, &*core.cluster.view.routes, effects);
         self.carry_out_stores(now);
     }
@@ -446,8 +448,10 @@ impl<D: Disk> Execution<D> {
             }
             // Answers let further commands start, which adds new effects.
             let mut done = self.replication.full.pop_front().unwrap_or_else(|| self.replication.take_buffer());
-            for (hash, object) in done.written_objects().filter(|_| !core.cluster.is_standalone()) {
-                self.cart_cache.insert(hash, object, core.now_us());
+            if !core.cluster.is_standalone() {
+                for (hash, object) in done.written_objects() {
+                    self.cart_cache.insert(hash, object, core.now_us());
+                }
             }
             for effect in done.list() {
                 match effect {

@@ -192,7 +192,8 @@ impl<'a> Request<'a> {
         key: Key<'a>,
         args: Args<'a>,
     ) -> Self {
-        let (partition, database) = (key.partition, Database::ZERO);
+        let partition = key.partition;
+        let database = Database::ZERO;
         Self { row, protocol, asker, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
     }
 

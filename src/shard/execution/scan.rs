@@ -303,7 +303,7 @@ impl<D: Disk> Execution<D> {
                 scan.kind = Kind::Scan;
                 scan.pattern = options.pattern.map(<[u8]>::to_vec);
                 scan.lists_expired = request.args.ends_with(&[b"TYPE", UNPURGED.as_bytes()]);
-                scan.of_type = scan_options::wanted_type(request.args).filter(|_| !scan.lists_expired);
+                scan.of_type = if scan.lists_expired { None } else { scan_options::wanted_type(request.args) };
                 scan.budget = options.count;
                 scan.looks_left = options.count.max(limits::SCAN_LOOKS);
                 if options.cursor != 0 {
@@ -316,7 +316,8 @@ impl<D: Disk> Execution<D> {
                         owned.contains(&scan.position.partition),
                         "a step of a walk is sent to the core that has it"
                     );
-                    (scan.end, scan.ends_walk) = (end, true);
+                    scan.end = end;
+                    scan.ends_walk = true;
                 }
             }
             Some(Command::Keys) => {
@@ -357,20 +358,23 @@ impl<D: Disk> Execution<D> {
 
     /// Takes the matches of the next partitions from an ordered index. `None` if the next partition must be walked.
     fn take_from_index(&mut self, core: &Core, number: u32) -> Option<Position> {
-        let (scan, engine) = (self.scans.walks.get_mut(number), self.store.engine_mut());
+        let scan = self.scans.walks.get_mut(number);
+        let engine = self.store.engine_mut();
         let range = scan.range.take_if(|_| scan.position.hash == 0)?;
         let sizes = engine.range_sizes(&range)?;
         let range = scan.range.insert(range);
         let is_covered = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
         let from = u16::try_from(scan.position.partition).expect("partitions are at most 16384");
         let sizes = &sizes[(scan.position.partition - core.map.owned(core.number).start) as usize..];
-        let (mut end, mut names) = (from, 0);
+        let mut end = from;
+        let mut names = 0;
         while u32::from(end) < scan.end && names < scan.budget.max(1) {
             let size = if is_covered(end) { sizes[usize::from(end - from)] } else { 0 };
             if scan.kind == Kind::Scan && size > limits::SCAN_INDEXED_KEYS_MAX {
                 break;
             }
-            (end, names) = (end + 1, names + size);
+            end += 1;
+            names += size;
         }
         if end == from {
             return None;
@@ -452,7 +456,8 @@ impl<D: Disk> Execution<D> {
         if scan.kind == Kind::RandomKey && scan.attempts < RANDOM_ATTEMPTS_MAX {
             scan.attempts += 1;
             let is_listed = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
-            let (random, now_ms) = (core.next_random(), core.now.unix_ms);
+            let random = core.next_random();
+            let now_ms = core.now.unix_ms;
             let entry = self.store.engine_mut().random_entry(scan.database, random, now_ms, is_listed);
             return (entry.map(|entry| vec![entry]), None);
         }
@@ -477,11 +482,12 @@ impl<D: Disk> Execution<D> {
         }
         let scan = self.scans.walks.get_mut(number);
         let most = scan.budget.clamp(1, limits::SCAN_READS_MAX);
-        let (engine, scanned) =
-            (self.store.engine_mut(), u16::try_from(partition).expect("partitions are at most 16384"));
-        let mut batch = match scan.lists_expired {
-            true => engine.scan_unpurged(scanned, hash, most),
-            false => engine.scan(scanned, hash, most, core.now.unix_ms),
+        let engine = self.store.engine_mut();
+        let scanned = u16::try_from(partition).expect("partitions are at most 16384");
+        let mut batch = if scan.lists_expired {
+            engine.scan_unpurged(scanned, hash, most)
+        } else {
+            engine.scan(scanned, hash, most, core.now.unix_ms)
         };
         // Entries of other databases are neither read nor counted.
         batch.entries.retain(|entry| self.store.engine().may_be_of(entry, scan.database));

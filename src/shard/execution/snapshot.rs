@@ -143,9 +143,10 @@ impl<D: Disk> Execution<D> {
     fn begin_cut(&mut self, core: &mut Core) {
         let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
         let directory = directory.expect("it was prepared for a part");
-        let begun = match core.cluster.is_standalone() {
-            true => self.engine_mut().begin_snapshot(&directory),
-            false => self.engine_mut().begin_open_snapshot(&directory),
+        let begun = if core.cluster.is_standalone() {
+            self.engine_mut().begin_snapshot(&directory)
+        } else {
+            self.engine_mut().begin_open_snapshot(&directory)
         };
         if let Err(error) = begun {
             self.end_snapshot(core, Err(error.to_string()));

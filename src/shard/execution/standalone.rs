@@ -163,7 +163,9 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
-        let (key, conflicts, reply_start) = (request.the_key(), request.policy.conflicts, out.len());
+        let key = request.the_key();
+        let conflicts = request.policy.conflicts;
+        let reply_start = out.len();
         let mut stored = EngineKey::new(self.store.engine_mut(), key, core.now.unix_ms).with_fetched(fetched);
         stored.is_pinned = fetched.is_some() && reads_string(request);
         // The block drops the batch in place; `drop` would copy it first.
@@ -171,14 +173,16 @@ impl<D: Disk> Execution<D> {
             let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
             batch.source.merges = conflicts == Conflicts::Merge;
             let ran = batch.run_first(core, request, to, out);
-            let (engine, local) = (&*batch.source.key.engine, &mut self.local);
+            let engine = &*batch.source.key.engine;
+            let local = &mut self.local;
             // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
             if local.is_busy(key.hash, &batch.change, engine.durability())
                 && !local.is_closing
                 && local.bytes < OPEN_BYTES_MAX
                 && (engine.takes_new_keys() || only_removes(&batch.change))
             {
-                let (change, tree) = (batch.change, batch.source.take_tree());
+                let change = batch.change;
+                let tree = batch.source.take_tree();
                 local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
                 let events = core.collections.events.take();
                 local.bytes += events.bytes();
@@ -265,7 +269,9 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
-        let (key, now_ms, reply_start) = (request.the_key(), core.now.unix_ms, out.len());
+        let key = request.the_key();
+        let now_ms = core.now.unix_ms;
+        let reply_start = out.len();
         let BatchState::Open(open) = &mut self.tasks.of(key.hash).state else { unreachable!("the batch is open") };
         if request.needs_version()
             || self.local.bytes >= 2 * OPEN_BYTES_MAX
@@ -326,7 +332,8 @@ impl<D: Disk> Execution<D> {
     /// Returns whether the batch has ended. It stays open while the engine's buffers are full.
     fn try_commit(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128, is_urgent: bool) -> bool {
         let BatchState::Open(open) = &mut self.tasks.of(hash).state else { unreachable!("the batch is open") };
-        let (key, engine) = (open.key.borrow(), self.store.engine_mut());
+        let key = open.key.borrow();
+        let engine = self.store.engine_mut();
         if !is_urgent && engine.durability() == Durability::Sync && engine.is_last_in_log(&key) {
             return false;
         }
@@ -381,7 +388,8 @@ impl<D: Disk> Execution<D> {
             return self.grant_lock(core, answers, round, None, fetched);
         }
         let target = round.tasks[0].target();
-        let (name, conflicts) = (OwnedKey::of(&target.key), target.policy.conflicts);
+        let name = OwnedKey::of(&target.key);
+        let conflicts = target.policy.conflicts;
         let key = name.borrow();
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms).with_fetched(fetched);
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
@@ -413,9 +421,10 @@ impl<D: Disk> Execution<D> {
         hash: u128,
         fetched: Option<&Fetched>,
     ) {
-        match core.cluster.is_standalone() {
-            true => self.run_local_tasks(core, answers, hash, fetched),
-            false => self.tasks.retry(hash, Default::default()),
+        if core.cluster.is_standalone() {
+            self.run_local_tasks(core, answers, hash, fetched)
+        } else {
+            self.tasks.retry(hash, Default::default())
         }
     }
 

@@ -122,7 +122,8 @@ fn key_filter(core: &Core, request: &Request<'_>) -> impl Fn(&Key<'_>) -> bool +
         }
         _ => (PartitionSet::of_part(request.args.get(1).copied(), core.cluster.coverage.as_ref()), None),
     };
-    let (database, of_slot) = (request.database, (request.row.route == Route::Slot).then_some(request.partition));
+    let database = request.database;
+    let of_slot = (request.row.route == Route::Slot).then_some(request.partition);
     move |key| {
         let (of, name) = Database::split(key.bytes);
         of == database
@@ -144,7 +145,8 @@ fn may_be_stale(core: &Core, consistency: Consistency, key: &Key<'_>) -> bool {
 impl<D: Disk> Execution<D> {
     /// Drops the intents that the store no longer has.
     fn prune_intents(&mut self) {
-        let (intents, engine) = (&mut self.observers.intents, self.store.engine());
+        let intents = &mut self.observers.intents;
+        let engine = self.store.engine();
         intents.table.retain(|_, intent| {
             let siblings = engine.versions(&intent.key.borrow()).siblings;
             for other in siblings.iter().filter(|version| version.dot != intent.dot && !version.deletes) {
@@ -190,7 +192,10 @@ impl<D: Disk> Execution<D> {
     /// Takes those keys out of this core's reply to DBSIZE.
     pub(in crate::shard) fn discount_intents(&mut self, core: &Core, request: &Request<'_>, reply: &mut Vec<u8>) {
         let keys = self.absent_keys(request.database);
-        let Some(count) = parse_integer(reply[1..].trim_ascii_end()).filter(|_| !keys.is_empty()) else { return };
+        let Some(count) = parse_integer(reply[1..].trim_ascii_end()) else { return };
+        if keys.is_empty() {
+            return;
+        }
         let listed = PartitionSet::of_part(request.args.get(1).copied(), core.cluster.coverage.as_ref());
         let counted = keys.values().filter(|partition| listed.as_ref().is_none_or(|it| it.contains(**partition)));
         reply.clear();

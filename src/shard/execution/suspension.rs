@@ -79,7 +79,9 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         mut open: Box<OpenTree>,
     ) {
-        let (hash, tree, is_log_full) = (round.hash, open.tree.id(), open.obstacle.is_log_full);
+        let hash = round.hash;
+        let tree = open.tree.id();
+        let is_log_full = open.obstacle.is_log_full;
         self.tasks.of(hash).enter(BatchState::Suspended);
         open.roll_back();
         let is_unavailable = open.obstacle.missing.iter().any(|id| open.unavailable.contains_key(id));
@@ -96,10 +98,13 @@ impl<D: Disk> Execution<D> {
             return self.refuse_first(core, answers, &mut round, &text);
         }
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
-        for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
-            task.stops.count_fetch(core);
+        if !is_log_full {
+            for task in round.tasks.iter_mut().take(together) {
+                task.stops.count_fetch(core);
+            }
         }
-        let (first, mut checkpoint) = (&mut round.tasks[0], None);
+        let first = &mut round.tasks[0];
+        let mut checkpoint = None;
         let partition = first.target().key.partition;
         if is_log_full && self.trees.is_checkpointing(tree) {
             first.stops.has_waited = true;
@@ -163,7 +168,8 @@ impl<D: Disk> Execution<D> {
             return self.give_up_in_doubt(core, answers, round);
         }
         self.tasks.put_back(round.hash, round.tasks.split_off(1));
-        let (task, mut error) = (&round.tasks[0], Vec::new());
+        let task = &round.tasks[0];
+        let mut error = Vec::new();
         writer::error(&mut error, text);
         if let Some(command) = self.tasks.end_task(task) {
             core.count_call(command.row, &command.arguments(), &error);

@@ -58,7 +58,8 @@ fn read_version_of<D: Disk>(source: &mut TreeSource<'_, D>) -> ReadVersion {
         return ReadVersion::of_object(object);
     }
     let stored = &mut source.key;
-    let (plan, now_ms) = (stored.plan.take(), stored.now_ms);
+    let plan = stored.plan.take();
+    let now_ms = stored.now_ms;
     let lifetime = match stored.record() {
         Ok(record) => record.map(|record| Lifetime::of(record.siblings(), now_ms)),
         // The command needs only the index, or else it runs again.
@@ -166,11 +167,13 @@ impl Tracking {
         if old != new && old.iter().chain(new).any(|keyspace| keyspace.policy.is_lww()) {
             self.tracker.flush(core, "the keyspaces have changed");
         }
-        for partition in own_partitions(core).filter(|_| !mutated(Mutation::WatchOutlivesReplica)) {
-            let [old, new] = [before, now].map(|cluster| cluster.view.routes.owners(partition));
-            if old.len() != new.len() || old.iter().any(|replica| !new.contains(replica)) {
-                self.tracker.invalidate_partition(core, partition);
-                self.reporter.end_watches_in(partition);
+        if !mutated(Mutation::WatchOutlivesReplica) {
+            for partition in own_partitions(core) {
+                let [old, new] = [before, now].map(|cluster| cluster.view.routes.owners(partition));
+                if old.len() != new.len() || old.iter().any(|replica| !new.contains(replica)) {
+                    self.tracker.invalidate_partition(core, partition);
+                    self.reporter.end_watches_in(partition);
+                }
             }
         }
     }
@@ -207,7 +210,8 @@ impl<D: Disk> Batch<'_, D> {
     /// Observes a command that has run or has stopped: a long reply goes on from the version of such a run.
     #[cold]
     pub(super) fn track(&mut self, core: &mut Core, request: &Request<'_>, was_changed: bool) {
-        let (key, asker) = (request.the_key(), request.asker);
+        let key = request.the_key();
+        let asker = request.asker;
         let is_changed = !matches!(self.change, Change::None);
         if is_changed && !was_changed && asker.tracking.is_noloop() {
             self.observers.expect_own_write(core, asker.client, key);

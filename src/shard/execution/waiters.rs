@@ -228,7 +228,10 @@ impl Waiters {
                 let slow =
                     queue.woken.filter(|(_, since_us)| now_us >= since_us + ATTEMPT_US).map(|(client, _)| client);
                 let next = queue.waiters.iter().find(|waiter| Some(waiter.client) != slow);
-                let Some(next) = next.filter(|_| queue.woken.is_none() || slow.is_some()) else { continue };
+                let Some(next) = next else { continue };
+                if queue.woken.is_some() && slow.is_none() {
+                    continue;
+                }
                 let is_group = matches!(interest, Interest::Group(_));
                 let is_due = match std::mem::take(&mut queue.cause) {
                     Cause::None => false,

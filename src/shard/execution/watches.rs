@@ -142,8 +142,10 @@ impl Watches {
     }
 
     pub(super) fn generation(&self, hash: u128) -> u32 {
-        let watched = self.keys.get(&hash).filter(|_| !mutated(Mutation::WatchComparesLiveVersions));
-        watched.map_or(0, |watched| watched.generation)
+        if mutated(Mutation::WatchComparesLiveVersions) {
+            return 0;
+        }
+        self.keys.get(&hash).map_or(0, |watched| watched.generation)
     }
 
     fn absence(&mut self, hash: u128) -> Option<&mut Absence> {

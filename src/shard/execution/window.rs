@@ -132,7 +132,9 @@ impl AdmissionWindow {
     #[inline]
     pub(super) fn maybe_adjust(&mut self, now_us: u64, in_flight: usize) {
         if in_flight == 0 && self.peak == 0 {
-            (self.interval_began_us, self.iterations, self.busy_us) = (now_us, 0, 0);
+            self.interval_began_us = now_us;
+            self.iterations = 0;
+            self.busy_us = 0;
             self.waiting_peak = 0;
         } else if now_us - self.interval_began_us >= INTERVAL_US {
             self.adjust(now_us, in_flight);
@@ -168,8 +170,12 @@ impl AdmissionWindow {
         if 2 * used >= self.size {
             self.size = wanted.clamp(SIZE_MIN, limits::REPLICATED_COMMANDS_MAX);
         }
-        (self.interval_began_us, self.completions, self.peak) = (now_us, [Completions::NONE; CLASSES], in_flight);
-        (self.latencies_us, self.iterations, self.busy_us) = (0, 0, 0);
+        self.interval_began_us = now_us;
+        self.completions = [Completions::NONE; CLASSES];
+        self.peak = in_flight;
+        self.latencies_us = 0;
+        self.iterations = 0;
+        self.busy_us = 0;
     }
 
     fn update_bases(&mut self) {

@@ -60,7 +60,10 @@ impl HeldRound {
     /// Its prepare and its key's hash, if its lease is due for a renewal.
     #[inline]
     pub(super) fn take_renewal(&mut self, core: &Core) -> Option<(ClientToken, u128)> {
-        let prepare = self.round.prepare.filter(|_| core.now_us() >= self.renewal_us)?;
+        if core.now_us() < self.renewal_us {
+            return None;
+        }
+        let prepare = self.round.prepare?;
         self.renewal_us = core.now_us() + RENEWAL_US;
         Some((prepare, self.round.hash))
     }
@@ -248,8 +251,10 @@ impl<D: Disk> Execution<D> {
         self.tasks.of(round.hash).enter(BatchState::Loading);
         let current = without_evicted(&object, self.engine().eviction_horizon(round.target().key.partition));
         let current = without_flushed(&current, core.cluster.view.dead);
-        let (object, current) = (ReadObject::new(&object, read_ms), ReadObject::new(&current, core.now.unix_ms));
-        let (folded, folded_now) = (Folded::of(&object, read_ms), Folded::of(&current, core.now.unix_ms));
+        let object = ReadObject::new(&object, read_ms);
+        let current = ReadObject::new(&current, core.now.unix_ms);
+        let folded = Folded::of(&object, read_ms);
+        let folded_now = Folded::of(&current, core.now.unix_ms);
         let object = object.with(folded.as_ref());
         let has_vanished = object.visible().is_some() && current.with(folded_now.as_ref()).visible().is_none();
         if has_vanished && round.mode != CommitMode::QuorumRead && !mutated(Mutation::LongCommandRevivesValue) {

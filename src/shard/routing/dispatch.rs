@@ -143,11 +143,13 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Lowers the guarantee that WAIT reports to that of a write's keyspaces.
     fn lower_guarantee(&mut self, row: &Row, args: Args<'_>) {
-        let (core, client) = (&*self.core, &mut self.requester.client);
+        let core = &*self.core;
+        let client = &mut self.requester.client;
         if core.cluster.is_standalone() && client.promised.has_early_write {
             return;
         }
-        let (table, database) = (&*core.cluster.keyspaces, client.database);
+        let table = &*core.cluster.keyspaces;
+        let database = client.database;
         let mut lower = |policy: &Policy| {
             let quorum = core.quorum(client.consistency, policy);
             client.promised.lower(quorum.w, quorum.dw);
@@ -202,7 +204,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// SCRIPT, or a script: one with a key runs on the key's core, another one here.
     #[inline(never)]
     fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
-        let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
+        let command = row.command().expect("refused rows were answered");
+        let core = &mut *self.core;
         let mut out = Vec::new();
         if matches!(row.route, Route::Scripts) {
             if row.name.starts_with("function|") {
@@ -228,9 +231,10 @@ impl<D: Disk> Dispatch<'_, D> {
                         let client = &self.requester.client;
                         let script = Request::new(row, client.reply_as(), client.database, 0, args);
                         self.requester.answer(|to, out| {
-                            match std::mem::take(&mut core.collections.needs_transaction) {
-                                true => self.execution.escalate_keyless(core, script.park(to), out),
-                                false => self.execution.worker.queue_script(core, script.park(to), out),
+                            if std::mem::take(&mut core.collections.needs_transaction) {
+                                self.execution.escalate_keyless(core, script.park(to), out)
+                            } else {
+                                self.execution.worker.queue_script(core, script.park(to), out)
                             }
                         });
                         return;
@@ -270,19 +274,23 @@ impl<D: Disk> Dispatch<'_, D> {
     /// One key: run here, or where the key's partition is.
     pub(super) fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
         let at = row.key_argument_in(args).expect("a row on one key says where the key is");
-        let (key, database) = (args[at], self.requester.client.database);
+        let key = args[at];
+        let database = self.requester.client.database;
         let is_plain = database.stores_plainly(key);
         if key.len() > key_bytes_max(is_plain) {
-            let (bytes, most) = (key.len(), key_bytes_max(is_plain));
+            let bytes = key.len();
+            let most = key_bytes_max(is_plain);
             return self.refuse(&format!("ERR the key has {bytes} bytes; a key has at most {most}"));
         }
         let slot = slot::of_key(key);
         let partition = slot::partition(slot, self.core.map.partitions());
         if self.may_move(row, partition, raw) {
-            let (core, client) = (&mut *self.core, &mut self.requester.client);
+            let core = &mut *self.core;
+            let client = &mut self.requester.client;
             if let Some(target) = topology::advice(&core.cluster.view, &core.node, client.local, slot, core.number) {
                 if core.now.unix_ms.saturating_sub(client.last_moved_ms) >= limits::MOVED_EVERY_MS {
-                    (client.last_moved_ms, client.moved_partition) = (core.now.unix_ms, partition);
+                    client.last_moved_ms = core.now.unix_ms;
+                    client.moved_partition = partition;
                 }
                 core.counts.add(Metric::CommandErrors, 1);
                 let mut moved = Vec::new();
@@ -331,7 +339,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// sends again would overtake them.
     #[inline(always)]
     fn may_move(&self, row: &Row, partition: u16, raw: Option<&[u8]>) -> bool {
-        let (core, client) = (&*self.core, &self.requester.client);
+        let core = &*self.core;
+        let client = &self.requester.client;
         let since_ms = core.now.unix_ms.saturating_sub(client.last_moved_ms);
         let follows =
             || partition == client.moved_partition && raw.is_some_and(|raw| raw.len() != client.lone_input_bytes);
@@ -374,7 +383,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.refuse(&text);
         }
         let positions = row.key_positions(args.len());
-        let (parts, part_row) = (positions.len(), row.on_one_key());
+        let parts = positions.len();
+        let part_row = row.on_one_key();
         // Attributes belong to whole replies.
         let (protocol, mut asker) = self.requester.client.reply_as();
         asker.consistency.attributes = false;
@@ -386,15 +396,18 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let gather = self.routing.gathers.insert(gather);
         let mut is_forwarded = false;
-        let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
-        let (mut ahead, mut own) = (positions.clone(), [None; KEYS_AHEAD]);
+        let mut reply = Vec::new();
+        let mut name = std::mem::take(&mut self.routing.name);
+        let mut ahead = positions.clone();
+        let mut own = [None; KEYS_AHEAD];
         for (part, at) in positions.enumerate() {
             if part % KEYS_AHEAD == 0 && parts > 1 {
                 own.fill_with(|| self.hashed_if_own(args[ahead.next()?]));
                 let need = if row.writes() { Need::Write } else { Need::Read };
                 self.execution.prefetch(self.core, need, || own.iter().flatten());
             }
-            let (mut part_args, known) = (part_of((row, part_row), args, at), own[part % KEYS_AHEAD]);
+            let mut part_args = part_of((row, part_row), args, at);
+            let known = own[part % KEYS_AHEAD];
             let partition = known.map_or_else(
                 || slot::partition(slot::of_key(args[at]), self.core.map.partitions()),
                 |key| key.partition,
@@ -593,10 +606,12 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let client = &self.requester.client;
         if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload | AdminMode::Backup(..)) {
-            let (id, peer) = (client.id, &client.peer);
+            let id = client.id;
+            let peer = &client.peer;
             tracing::info!(client = id, %peer, changes = ?request.changes, manner = ?request.manner, "a cluster-wide change was requested");
         }
-        let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
+        let to = self.requester.reserve();
+        let protocol = self.requester.client.protocol;
         let token = self.routing.begin_operation(to, protocol);
         let operation = Operation { token, wish: request };
         if operation.mode() != AdminMode::Flush {

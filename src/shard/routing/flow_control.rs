@@ -101,19 +101,22 @@ impl Window {
             (Some(_), _) => waited_us >= RETRY_UNANSWERED_US,
         };
         is_due.then(|| {
-            (self.probe, self.probed_us) = (Some(self.sent), now_us);
+            self.probe = Some(self.sent);
+            self.probed_us = now_us;
             PROBE_TOKEN | self.sent
         })
     }
 
     fn transmit(&mut self, core: &mut Core, links: &mut Links, peer: PeerCore, message: &[u8]) {
-        let is_sent = match self.is_unresponsive {
-            true => links.send_message(core, peer, message),
-            false => links.send_behind_messages(core, peer, message),
+        let is_sent = if self.is_unresponsive {
+            links.send_message(core, peer, message)
+        } else {
+            links.send_behind_messages(core, peer, message)
         };
-        match is_sent {
-            true => self.sent += (message.len() + MESSAGE_OVERHEAD_BYTES) as u64,
-            false => core.counts.add(Metric::MessagesDropped, 1),
+        if is_sent {
+            self.sent += (message.len() + MESSAGE_OVERHEAD_BYTES) as u64
+        } else {
+            core.counts.add(Metric::MessagesDropped, 1)
         }
     }
 
@@ -128,7 +131,8 @@ impl Window {
             let mut probe = Vec::new();
             remote::encode_command(&mut probe, token, RequestFlags::new(Protocol::Resp2, 0), PROBE);
             if !links.send_behind_messages(core, peer, &probe) {
-                (self.probe, self.is_unresponsive) = (None, true);
+                self.probe = None;
+                self.is_unresponsive = true;
             }
         }
     }
@@ -186,7 +190,9 @@ impl Windows {
     /// Marks a node as unresponsive, because its link broke or cannot be established.
     pub(crate) fn on_lost(&mut self, node: NodeId) {
         for (_, window) in self.by_receiver.iter_mut().filter(|(peer, _)| peer.node == node) {
-            (window.acknowledged, window.probe, window.is_unresponsive) = (window.sent, None, true);
+            window.acknowledged = window.sent;
+            window.probe = None;
+            window.is_unresponsive = true;
             self.needs_work = true;
         }
     }
@@ -206,9 +212,10 @@ impl Windows {
             }
             let member = core.cluster.view.member(peer.node).filter(|member| member.is_up);
             let receives = member.and_then(|member| receiver(member, core.number)) == Some(*peer);
-            match receives {
-                true => window.advance(core, links, *peer),
-                false => core.counts.add(Metric::MessagesDropped, window.backlog.len() as u64),
+            if receives {
+                window.advance(core, links, *peer)
+            } else {
+                core.counts.add(Metric::MessagesDropped, window.backlog.len() as u64)
             }
             receives
         });

@@ -61,7 +61,8 @@ fn split_arguments(command: &[u8]) -> SmallVec<[&[u8]; 6]> {
 /// The number in a line such as `*3` or `$10`, and the bytes behind that line.
 #[inline]
 fn split_header(bytes: &[u8]) -> (usize, &[u8]) {
-    let (mut number, mut at) = (0, 1);
+    let mut number = 0;
+    let mut at = 1;
     while bytes[at] != b'\r' {
         number = 10 * number + usize::from(bytes[at] - b'0');
         at += 1;

@@ -91,7 +91,8 @@ impl<D: Disk> Dispatch<'_, D> {
             LibraryAction::Delete(name) => &name[..name.len().min(256)],
             LibraryAction::Restore(..) => b"*",
         };
-        let (by, library) = (client.user_name().escape_ascii(), library.escape_ascii());
+        let by = client.user_name().escape_ascii();
+        let library = library.escape_ascii();
         tracing::info!(peer = %client.peer, %by, what = client.last_command, %library, "a change of functions was requested");
         let is_idempotent = client.on_core_port || !self.core.cluster.is_standalone();
         self.submit_change(UserChange::of_libraries(0, UserAction::Libraries(LibraryChange { action, is_idempotent })));

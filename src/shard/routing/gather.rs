@@ -81,10 +81,12 @@ impl Gather {
         let is_no_string = self.kind == Kind::Positions && reply.starts_with(b"-WRONGTYPE ");
         let null: &[u8] = if self.protocol == Protocol::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
         self.bytes += reply.len();
-        let reply = match is_no_string {
-            true => null,
-            false if self.bytes > self.bytes_max => TOO_LARGE,
-            false => reply,
+        let reply = if is_no_string {
+            null
+        } else if self.bytes > self.bytes_max {
+            TOO_LARGE
+        } else {
+            reply
         };
         let place = &mut self.parts[part as usize];
         assert!(place.is_none(), "a part answers once");

@@ -20,7 +20,9 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Lists a slow request that was answered at once.
     #[cold]
     pub(super) fn note_slow(&mut self, row: &'static Row, args: Args<'_>, duration_ns: u64) {
-        if let Some(label) = self.label(row, args).filter(|_| self.requester.client.authenticated) {
+        if let Some(label) = self.label(row, args)
+            && self.requester.client.authenticated
+        {
             self.core.note_slow(label, self.requester.client.peer, duration_ns);
         }
     }

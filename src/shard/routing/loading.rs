@@ -24,8 +24,8 @@ impl<D: Disk> Dispatch<'_, D> {
         match row.command() {
             // INFO needs no password here: `/health/ready` reports the same.
             Some(Command::Info) => {
-                let (info, protocol) =
-                    (startup.info(self.core.now.steady_ns as f64 / 1e9), self.requester.client.protocol);
+                let info = startup.info(self.core.now.steady_ns as f64 / 1e9);
+                let protocol = self.requester.client.protocol;
                 self.reply(|out| writer::verbatim(out, protocol, "txt", info.as_bytes()));
             }
             Some(command) if is_handshake(command) => return false,

@@ -104,7 +104,8 @@ impl Routing {
         let mut message = Vec::new();
         remote::encode_command(&mut message, number, flags, args);
         let view = Arc::clone(&core.cluster.view);
-        let (own_core, message) = (core.number, Arc::new(message));
+        let own_core = core.number;
+        let message = Arc::new(message);
         let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
         for peer in others.filter_map(|member| receiver(member, own_core)) {
             self.parts.windows.send(core, links, peer, &message);
@@ -154,7 +155,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.refuse(&text);
         }
         let mut out = Vec::new();
-        let (index, client) = (self.requester.index, &mut self.requester.client);
+        let index = self.requester.index;
+        let client = &mut self.requester.client;
         for name in names {
             self.core.subscribe((index, client), kind, name);
             write_confirmation(&mut out, client, (row, kind), Some(name));
@@ -165,7 +167,8 @@ impl<D: Disk> Dispatch<'_, D> {
 
     fn unsubscribe(&mut self, row: &'static Row, kind: Kind, names: Args<'_>) {
         let mut out = Vec::new();
-        let (index, client) = (self.requester.index, &mut self.requester.client);
+        let index = self.requester.index;
+        let client = &mut self.requester.client;
         let all = if names.is_empty() { messages::names(client, kind) } else { Vec::new() };
         for name in names.iter().copied().chain(all.iter().map(|name| &**name)) {
             self.core.unsubscribe((index, client), kind, name);

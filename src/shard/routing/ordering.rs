@@ -149,7 +149,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return blocked;
         }
         let Requester { client, replies, barriers, .. } = &mut *self.requester;
-        let (mut is_writing_exec, mut is_exclusive) = (false, false);
+        let mut is_writing_exec = false;
+        let mut is_exclusive = false;
         let is_plain = match row.route {
             Route::OneKey => true,
             Route::Gather(Gather::Positions)

@@ -119,7 +119,8 @@ impl PeerParts {
         args: Args<'_>,
     ) {
         assert_ne!(given.peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
-        let (peer, token) = (given.peer, self.asked.insert(given));
+        let peer = given.peer;
+        let token = self.asked.insert(given);
         self.message.clear();
         remote::encode_command(&mut self.message, token, flags, args);
         // An unreachable node is reported lost at the end of the iteration. On a full link the part times out early.
@@ -156,7 +157,8 @@ impl PeerParts {
         (peer, message): (PeerCore, &'m [u8]),
     ) -> Option<(RequestFlags, remote::Part<'m>, ReplyTo)> {
         let (token, flags, command) = remote::decode_command(message)?;
-        let (owned, partitions) = (core.map.owned(core.number), core.map.partitions());
+        let owned = core.map.owned(core.number);
+        let partitions = core.map.partitions();
         match remote::check(&mut self.parser, (flags, command), owned, partitions) {
             Ok(part) if part.row.route == Route::Messages => {
                 self.order.is_newer(peer, token).then_some((flags, part, ReplyTo::Nobody))
@@ -180,7 +182,8 @@ impl PeerParts {
         if asker.0.node == core.cluster.view.own {
             return self.windows.on_reply(asker.0, asker.1, reply);
         }
-        let (bytes, most) = (reply.len(), limits::REMOTE_REPLY_BYTES_MAX);
+        let bytes = reply.len();
+        let most = limits::REMOTE_REPLY_BYTES_MAX;
         if bytes <= most {
             return send_reply(core, links, asker, reply);
         }

@@ -21,7 +21,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Adds a denial to ACL LOG, and returns its error reply.
     #[cold]
     pub(super) fn log_denial(&self, denial: Denial, context: &'static str, row: &Row, args: Args<'_>) -> String {
-        let (client, now_ms) = (&self.requester.client, self.core.now.unix_ms);
+        let client = &self.requester.client;
+        let now_ms = self.core.now.unix_ms;
         let denied = Denied::new(denial.reason, context, denial.object(row, args), client.user_name());
         self.core.node.users.log().add(denied, client::line(client, now_ms), now_ms);
         format!("NOPERM {}", denial.text(client.user_name(), row))
@@ -40,7 +41,8 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// The reply to a queued command that the user has lost the right to since.
     pub(super) fn denial_at_exec(&self, row: &Row, args: Args<'_>) -> Option<Vec<u8>> {
-        let (denial, mut reply) = (self.denial(row, args)?, Vec::new());
+        let denial = self.denial(row, args)?;
+        let mut reply = Vec::new();
         self.log_denial(denial, "multi", row, args);
         let reason = match denial.reason {
             DenialReason::Key => "touch the specified keys",
@@ -73,7 +75,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if !self.routing.may_operate() {
             return self.refuse(&NotDone::Busy.to_string());
         }
-        let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
+        let to = self.requester.reserve();
+        let protocol = self.requester.client.protocol;
         let token = self.routing.begin_operation(to, protocol);
         self.requester.run_alone(Lone::ChangeUsers(Box::new(UserChange { token, ..change })));
         self.core.begin(self.requester.begin_alone());

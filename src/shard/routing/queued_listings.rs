@@ -36,7 +36,10 @@ pub(super) fn check_listings(multi: &Transaction, row: &Row) -> Result<(), Strin
 
 /// The commands before the first write; none if nothing is written.
 fn leading(multi: &Transaction) -> &[(&'static Row, OwnedArgs)] {
-    let queued = multi.queued.as_deref().filter(|_| !multi.is_aborted && !multi.is_outdated).unwrap_or_default();
+    if multi.is_aborted || multi.is_outdated {
+        return &[];
+    }
+    let queued = multi.queued.as_deref().unwrap_or_default();
     &queued[..queued.iter().position(|(row, _)| may_write(row)).unwrap_or(0)]
 }
 
@@ -50,7 +53,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let multi = client
             .transaction
             .take_if(|multi| leading(multi).iter().filter(|(row, _)| is_on_all_keys(row)).count() > answered)?;
-        let (database, reply_mode) = (client.database, std::mem::replace(&mut client.reply_mode, ReplyMode::Off));
+        let database = client.database;
+        let reply_mode = std::mem::replace(&mut client.reply_mode, ReplyMode::Off);
         let mut listings = 0;
         for (row, command) in leading(&multi) {
             let Requester { client, replies, .. } = &mut *self.requester;

@@ -16,8 +16,11 @@ use crate::peers::core_inbox::PeerCore;
 impl<D: Disk> Dispatch<'_, D> {
     /// Records that the client has asked for its master, on this node and on that one.
     pub(super) fn refer_sentinel_client(&mut self) {
-        let (core, client) = (&*self.core, &mut self.requester.client);
-        let (view, host, now_ms) = (&core.cluster.view, client.peer.ip(), core.now.unix_ms);
+        let core = &*self.core;
+        let client = &mut self.requester.client;
+        let view = &core.cluster.view;
+        let host = client.peer.ip();
+        let now_ms = core.now.unix_ms;
         let Some(master) = sentinel::master(view, core.runtime.sentinel_master, host) else { return };
         let is_recent = |(node, at_ms)| node == master.node && now_ms.abs_diff(at_ms) < limits::REFERRAL_EVERY_MS;
         if client.last_referral.is_some_and(is_recent) {

@@ -22,7 +22,8 @@ impl<D: Disk> Dispatch<'_, D> {
         } else if view.member(node).is_none() {
             self.refuse(&format!("NOQUORUM node {node} is no member"));
         } else if let Some(command) = self.may_ask(row, 1, args) {
-            let (to, (flags, _)) = (self.requester.reserve(), request_head(&self.requester.client, partition));
+            let to = self.requester.reserve();
+            let (flags, _) = request_head(&self.requester.client, partition);
             self.routing.parts.ask(self.core, self.links, peer, (command, flags), args, to);
         }
     }

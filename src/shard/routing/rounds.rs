@@ -170,7 +170,9 @@ impl<D: Disk> Dispatch<'_, D> {
     fn add_job(&mut self, job: Job, holds_client: bool) -> u32 {
         let reply_as = self.reply_as();
         let requester = &mut *self.requester;
-        let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
+        let session = requester.index;
+        let slot = requester.replies.reserve();
+        let is_muted = requester.client.is_muted();
         assert!(requester.alone.is_none(), "a client that is held runs no command");
         requester.alone = holds_client.then_some(Alone::Runs);
         self.routing.rounds.insert(MultiStepCommand {

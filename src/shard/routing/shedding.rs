@@ -26,7 +26,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return Blocked::Busy;
         }
         client.commands += 1;
-        (client.last_command, client.last_served) = (row.name, row.command());
+        client.last_command = row.name;
+        client.last_served = row.command();
         transactions::on_refused(client);
         client.end_command();
         self.core.counts.add(Metric::CommandsShed, 1);

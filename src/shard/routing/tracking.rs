@@ -29,7 +29,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if added.is_empty() {
             return self.answer_with(Command::ClientTracking, reply);
         }
-        let (to, cores) = ((self.requester.reserve(), self.requester.client.protocol), self.core.map.cores());
+        let to = (self.requester.reserve(), self.requester.client.protocol);
+        let cores = self.core.map.cores();
         let gather = self.routing.gathers.insert(Gather::new(GatherKind::AllOk, to, (cores.into(), false), 0));
         for core in 0..cores {
             let token = ReplyTo::Gather { gather, part: core.into() }.token();

@@ -161,7 +161,8 @@ impl Exchanges {
     /// Fails exchanges that timed out, resumes throttled ones, and starts those that are due.
     pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
         let limits = &context.common.limits;
-        let (epoch, bits) = (epoch_of(context.now, limits), limits.exchange_epoch_bits);
+        let epoch = epoch_of(context.now, limits);
+        let bits = limits.exchange_epoch_bits;
         context.store.open_epoch(epoch, bits);
         while let Some(slot) = self.timers.pop_due(context.now.steady_us) {
             if let Some(handle) = self.comparisons.at(slot) {
@@ -221,7 +222,8 @@ impl Exchanges {
 
     fn ask_root(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let comparison = self.comparisons.get(handle).expect("it is in flight");
-        let (partition, cut) = (comparison.partition, comparison.cut);
+        let partition = comparison.partition;
+        let cut = comparison.cut;
         let root = context.store.root_at(partition, cut_in_use(cut));
         let floor =
             if context.routes.supports(Feature::PurgeTimes) { context.store.floor(partition) } else { Clock::ZERO };
@@ -234,7 +236,8 @@ impl Exchanges {
         let handle = self.comparisons.renew(handle);
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         comparison.waits = false;
-        let (partition, peer) = (comparison.partition, comparison.peer.expect("every exchange has another side"));
+        let partition = comparison.partition;
+        let peer = comparison.peer.expect("every exchange has another side");
         let message = context.write_message(partition, handle.request(), &Message::Exchange(*request));
         context.send(peer, partition, &message);
         self.timers.set(handle.slot(), context.now.steady_us + context.exchange_timeout_us());
@@ -333,8 +336,9 @@ impl Exchanges {
         match *answer {
             ExchangeMessage::Equal if !comparison.differs => {
                 context.common.counters.exchanges_equal += 1;
-                let (partition, cut, bits) =
-                    (comparison.partition, comparison.cut, context.common.limits.exchange_epoch_bits);
+                let partition = comparison.partition;
+                let cut = comparison.cut;
+                let bits = context.common.limits.exchange_epoch_bits;
                 let now_ms = context.now.unix_ms;
                 context.note_pair((partition, from), |fact| fact.note_equal(cut, bits, now_ms));
                 self.end(handle);
@@ -383,7 +387,8 @@ impl Exchanges {
             return;
         };
         self.own_keys.clear();
-        let (own, max) = (&mut self.own_keys, context.common.limits.exchange_keys_per_message);
+        let own = &mut self.own_keys;
+        let max = context.common.limits.exchange_keys_per_message;
         let own_next = context.store.visit_versions(partition, told.clone(), max, &mut |hash, versions| {
             own.push((hash, versions.clone()));
         });
@@ -396,7 +401,8 @@ impl Exchanges {
             comparison.skip_range();
         }
         let peer = comparison.peer.expect("every exchange has another side");
-        let (floor, is_level) = (context.store.floor(partition), comparison.is_level);
+        let floor = context.store.floor(partition);
+        let is_level = comparison.is_level;
         self.join(context, (partition, end), (floor, is_level), keys);
         // Older members do not support GC horizons.
         if !self.gone.is_empty() && context.routes.supports(Feature::PurgeTimes) {

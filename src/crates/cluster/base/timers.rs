@@ -119,7 +119,8 @@ impl Timers {
     pub(crate) fn pop_due(&mut self, now_us: u64) -> Option<u32> {
         let now = now_us / TICK_US;
         if self.len == 0 {
-            (self.tick, self.is_looking) = (now.max(self.tick), false);
+            self.tick = now.max(self.tick);
+            self.is_looking = false;
             return None;
         }
         let at_once = self.lists[AT_ONCE as usize].first;

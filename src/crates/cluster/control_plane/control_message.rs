@@ -219,7 +219,8 @@ fn check_body<'a>(
                     return Err(BadMessage::Malformed);
                 }
             }
-            let (answers_compare, is_last) = (flags & ANSWERS_COMPARE != 0, flags & IS_LAST != 0);
+            let answers_compare = flags & ANSWERS_COMPARE != 0;
+            let is_last = flags & IS_LAST != 0;
             ControlMessage::Entries { entries: Entries(body), answers_compare, is_last }
         }
         PROBE => ControlMessage::Probe(bytes.u64().ok_or(BadMessage::Malformed)?),
@@ -227,7 +228,8 @@ fn check_body<'a>(
         ASK_REPLICA_STATES => {
             let node = bytes.node();
             let mut clock = || bytes.u64().and_then(Clock::from_raw);
-            let (epoch, newest) = (clock(), clock());
+            let epoch = clock();
+            let newest = clock();
             let known = epoch.zip(newest).ok_or(BadMessage::Malformed)?;
             ControlMessage::AskHoldings { node: node.ok_or(BadMessage::Malformed)?, known }
         }
@@ -238,7 +240,8 @@ fn check_body<'a>(
 
 /// Checks that the node ids ascend and are not too many, until `next` returns `None`.
 fn ascend(limits: &ControlLimits, mut next: impl FnMut() -> Option<NodeId>) -> Result<(), BadMessage> {
-    let (mut last, mut count) = (None, 0);
+    let mut last = None;
+    let mut count = 0;
     while let Some(node) = next() {
         count += 1;
         if last.replace(node) >= Some(node) || count > limits.entries_max() {

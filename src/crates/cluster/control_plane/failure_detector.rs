@@ -163,7 +163,8 @@ impl FailureDetector {
     /// When [`FailureDetector::on_tick`] or [`FailureDetector::knock`] is next due.
     #[must_use]
     pub fn next_due_us(&self) -> Option<u64> {
-        let (timers, contacts) = (self.surroundings.timers.next_due_us(), self.contacts.next_due_us());
+        let timers = self.surroundings.timers.next_due_us();
+        let contacts = self.contacts.next_due_us();
         timers.into_iter().chain(contacts).min()
     }
 
@@ -301,7 +302,8 @@ impl FailureDetector {
         let is_heard = |address: SocketAddr| {
             address == own || (is_connected && foca.iter_members().any(|member| member.id().address() == address))
         };
-        let (limits, random) = (&self.limits, &mut self.random);
+        let limits = &self.limits;
+        let random = &mut self.random;
         let chosen = self.contacts.choose(now_us, is_connected, unheard, is_heard, limits, random);
         for address in chosen {
             let result = self.foca.announce(Identity::anybody(address), self.surroundings.recorder(now_us, output));
@@ -391,7 +393,8 @@ impl FailureDetector {
         assert!(identity > self.identity(), "others hear this node again only under a later name");
         let result = self.foca.change_identity(identity, self.surroundings.recorder(now_us, output));
         self.after(now_us, result, output);
-        (self.surroundings.is_connected, self.surroundings.was_lonely) = (false, true);
+        self.surroundings.is_connected = false;
+        self.surroundings.was_lonely = true;
         self.adapt(now_us, output);
     }
 

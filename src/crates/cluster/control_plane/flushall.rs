@@ -73,14 +73,17 @@ impl Flush {
     /// than 0.
     pub fn hear(&mut self, proposal: Stamp, stamped: Clock, has_databases: bool) {
         assert!(self.heard < Some(proposal), "a proposal is answered once");
-        (self.heard, self.stamped, self.has_databases) = (Some(proposal), stamped, has_databases);
+        self.heard = Some(proposal);
+        self.stamped = stamped;
+        self.has_databases = has_databases;
     }
 
     /// Records that this node has deleted everything up to `clock`.
     pub fn let_go(&mut self, clock: Clock) {
         assert!(self.gone < clock, "a clock only rises");
         // Republish the commit, so that it spreads even if no other node that published it remains.
-        (self.gone, self.dead) = (clock, self.dead.max(clock));
+        self.gone = clock;
+        self.dead = self.dead.max(clock);
     }
 }
 
@@ -229,7 +232,8 @@ impl Leading {
             flush.asks = self.proposal.clock;
         } else if self.step == FlushStep::Finding && newest > self.proposal.clock {
             let newest = if is_by_birth(self.proposal.clock) { by_birth(newest) } else { newest };
-            (self.proposal.clock, self.step) = (newest, FlushStep::Lifting);
+            self.proposal.clock = newest;
+            self.step = FlushStep::Lifting;
             flush.asks = newest;
         } else {
             self.tell(flush);

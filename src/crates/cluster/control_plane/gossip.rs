@@ -187,7 +187,8 @@ impl Gossip {
 
     /// Records the start of a comparison.
     pub fn on_compare(&mut self, now_us: u64) {
-        (self.compared_us, self.differs_us) = (now_us, None);
+        self.compared_us = now_us;
+        self.differs_us = None;
         self.next_compare_us = now_us + self.random.about(self.compare_wait_us);
         // Back off exponentially until the map changes.
         if self.awaited_since_us(now_us).is_none() {

@@ -433,8 +433,10 @@ impl ControlNode {
         for sending in output.sendings() {
             let digest = self.map.digest();
             let mut budget = self.gossip.backlog();
-            let (gossip, times) = (&mut self.gossip, self.detector.transmissions());
-            let (part, most) = (output.bytes(&sending.bytes), self.limits.datagram_bytes_max);
+            let gossip = &mut self.gossip;
+            let times = self.detector.transmissions();
+            let part = output.bytes(&sending.bytes);
+            let most = self.limits.datagram_bytes_max;
             let news = || gossip.next_news(&mut budget, times);
             let bytes = effects.write(|out| datagram::write(part, digest, most, &self.secrets, news, out));
             effects.push(NodeEffect::Datagram { to: sending.to, bytes });
@@ -464,7 +466,8 @@ impl ControlNode {
     }
 
     fn on_heard(&mut self, now_us: u64, member: Identity, effects: &mut NodeEffects) {
-        let (node, address) = (member.node(), member.address());
+        let node = member.node();
+        let address = member.address();
         let is_owner = self.map.get(node).is_some_and(|entry| entry.role() == Role::Active);
         if is_owner && self.is_introduced() && !self.reachability.is_heard(node) {
             // The member was absent and has not yet reported which partitions it lacks.
@@ -489,7 +492,8 @@ impl ControlNode {
     /// The addresses of members that are in the map but not live. Also requests the resolution of a few host names for
     /// the next round.
     fn unheard(&mut self, effects: &mut NodeEffects) -> Vec<SocketAddr> {
-        let (mut addresses, mut named) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut named = Vec::new();
         for (node, _) in self.map.iter().filter(|(node, _)| *node != self.own && !self.reachability.is_heard(*node)) {
             match self.contact(node) {
                 Contact::Nowhere => {}

@@ -226,7 +226,8 @@ impl RouteTable {
         mut row: replica_states::Row,
         (is_up, ranked): (&[bool], &mut Vec<u16>),
     ) {
-        let (start, first) = (self.nodes.len(), self.next_place());
+        let start = self.nodes.len();
+        let first = self.next_place();
         // A node never lists itself as a former holder, because it can store a hint.
         if let Some(at) = row.ghosts.iter().position(|former| *former == self.own) {
             row.ghosts.remove(at);
@@ -562,17 +563,20 @@ impl Routing {
     pub fn set_members(&mut self, map: &Membership, demoted: &[NodeId]) {
         let zones = number_zones(map);
         self.is_stale |= self.zones != zones || self.demoted != demoted;
-        (self.zones, self.demoted) = (zones, demoted.to_vec());
+        self.zones = zones;
+        self.demoted = demoted.to_vec();
         if self.settings != map.stamp(NodeId::SETTINGS) {
             self.settings = map.stamp(NodeId::SETTINGS);
             self.event_classes = map.settings().event_classes();
-            (self.keyspaces, self.is_stale) = (Arc::new(map.settings().keyspaces_in_force(self.is_cache)), true);
+            self.keyspaces = Arc::new(map.settings().keyspaces_in_force(self.is_cache));
+            self.is_stale = true;
         }
     }
 
     /// Invalidates all rows.
     fn forget_rows(&mut self) {
-        (self.is_stale, self.holdings) = (true, None);
+        self.is_stale = true;
+        self.holdings = None;
     }
 
     /// The current table, rebuilt if stale. Call it after applying all effects of an event. `holdings` must be based on
@@ -584,7 +588,8 @@ impl Routing {
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
             let table = table.with_demoted(&self.demoted).with_keyspaces(Arc::clone(&self.keyspaces));
             let table = RouteTable { zones: self.zones.clone(), event_classes: self.event_classes, ..table };
-            (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
+            self.table = Arc::new(table);
+            self.holdings = Some(holdings.clone());
         }
         assert!(
             self.table.fingerprint == self.ring.fingerprint(),

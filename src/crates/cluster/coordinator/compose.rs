@@ -81,17 +81,21 @@ impl SavedWrite {
             to.clear();
             to.extend_from_slice(from);
         };
-        (self.partition, self.hash) = (write.key.partition, write.key.hash);
+        self.partition = write.key.partition;
+        self.hash = write.key.hash;
         copy(&mut self.key, write.key.bytes);
         let Write { value, expires_at_ms, value_dot } = write.wanted;
         copy(&mut self.value, value.unwrap_or_default());
-        (self.is_delete, self.expires_at_ms, self.value_dot) = (value.is_none(), expires_at_ms, value_dot);
+        self.is_delete = value.is_none();
+        self.expires_at_ms = expires_at_ms;
+        self.value_dot = value_dot;
         self.is_blind = write.context.is_none();
         match write.context {
             Some(context) => self.context.clone_from(context),
             None => self.context.clear(),
         }
-        (self.own, self.own_is_alone) = (write.own, write.own_is_alone);
+        self.own = write.own;
+        self.own_is_alone = write.own_is_alone;
     }
 
     pub(crate) fn borrowed(&self) -> WriteRef<'_> {
@@ -211,7 +215,9 @@ pub(crate) fn compose(
     let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());
-    if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
+    if let Some(ballot) = ballot
+        && !stays.is_empty()
+    {
         // A plain write has arrived since the prepare read the key. A delete, or a change of the older value, is
         // ordered before it and leaves it alone, as if it had not arrived yet. A new value would compete with it, so
         // its round reads again. So does a round whose read missed an earlier round that this node was still storing.
@@ -266,13 +272,16 @@ pub(crate) fn compose(
     if merged.entries().len() >= CONTEXT_ENTRIES_MAX {
         return Err(Obstacle::TooManySiblings);
     }
-    if let Some(sent) = write.context.filter(|_| is_versioned && !is_versioned_value)
+    if let Some(sent) = write.context
+        && is_versioned
+        && !is_versioned_value
         && !mutated(Mutation::DeleteNotRecorded)
     {
         merged.record_delete(sent, write.own);
     }
     let lost_by = context.routes.standing(write.key.partition).lost_by;
-    let (at, place) = ((context.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
+    let at = (context.now.unix_ms, above);
+    let place = (write.key.partition, is_owner, lost_by);
     let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
         Some(ballot) if ballot.clock > above => Ok(ballot),
         // The unused dot lifts the next round's ballot above the context.

@@ -164,7 +164,10 @@ impl Copies {
         let is_claimed = kind == WriteKind::Accept;
         self.is_overwrite = kind == WriteKind::Overwrite;
         let replicas = healthy.map_or_else(|| context.replicas(key.partition, quorum.n), |healthy| healthy.replicas);
-        (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
+        self.partition = key.partition;
+        self.hash = key.hash;
+        self.quorum = quorum;
+        self.deadline_us = deadline_us;
         self.started_us = context.now.steady_us;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
@@ -174,7 +177,8 @@ impl Copies {
         }
         assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
-        (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
+        self.strictness = Strictness::None;
+        self.is_claimed = is_claimed;
         self.is_preempted = false;
         self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
             && (!is_claimed || mutated(Mutation::AcceptAckedEarly))
@@ -306,7 +310,9 @@ impl Copies {
         if self.is_admitted_at(context, replica) {
             return context.send(replica, self.partition, write);
         }
-        let (hash, key, object) = (self.hash, &self.key, &self.object);
+        let hash = self.hash;
+        let key = &self.key;
+        let object = &self.object;
         let write = Message::WriteIfRoom { hash, key, object, is_accept: self.is_claimed, is_early: self.is_early };
         let message = context.write_message(self.partition, id.request(), &write);
         context.send(replica, self.partition, &message);
@@ -403,15 +409,17 @@ impl Copies {
         let is_left = |node: &NodeId| is_new(node) && context.routes.is_up(*node) && *node != context.common.node;
         let left = || list.fallbacks().filter(is_left);
         let replying = left().find(|node| !context.is_suspected(*node));
-        match self.tally.is_waiting(slot) {
-            true => replying.filter(|_| self.awaits_only_suspects(context, slot)),
-            false => replying.or_else(|| left().next()),
+        if self.tally.is_waiting(slot) {
+            replying.filter(|_| self.awaits_only_suspects(context, slot))
+        } else {
+            replying.or_else(|| left().next())
         }
     }
 
     /// Stores a local hint for the slot's replica, because no other node has its copy.
     fn hint_here(&mut self, context: &mut EventContext<'_>, id: Handle, slot: usize) {
-        let (bit, target) = (1 << slot, self.owners[slot]);
+        let bit = 1 << slot;
+        let target = self.owners[slot];
         if self.own_hints & bit != 0 || self.tally.is_kept(slot) {
             return;
         }
@@ -685,7 +693,9 @@ impl Copies {
     fn write_message(&self, context: &mut EventContext<'_>, id: Handle, target: Option<NodeId>) -> Span {
         let remaining_us = self.deadline_us.saturating_sub(context.now.steady_us);
         let is_claimed = self.is_claimed && target.is_none();
-        let (hash, key, object) = (self.hash, &self.key, &self.object);
+        let hash = self.hash;
+        let key = &self.key;
+        let object = &self.object;
         let write = Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.is_early };
         context.write_message(self.partition, id.request(), &write)
     }

@@ -96,7 +96,8 @@ pub(crate) struct Forward {
 impl Forward {
     /// Initializes the forward for a write.
     pub(crate) fn begin_put(&mut self, command: &PutCommand<'_>) {
-        (self.is_put, self.rotation) = (true, 0);
+        self.is_put = true;
+        self.rotation = 0;
         self.saved.save(&command.write);
         self.begin(command.origin, command.quorum, command.options, command.deadline_us);
         self.own_last = command.write.own;
@@ -105,7 +106,8 @@ impl Forward {
 
     /// Initializes the forward for a read.
     pub(crate) fn begin_get(&mut self, command: &GetCommand<'_>, rotation: usize) {
-        (self.is_put, self.rotation) = (false, rotation);
+        self.is_put = false;
+        self.rotation = rotation;
         let write = WriteRef {
             key: command.key,
             wanted: Write::DELETE,
@@ -120,14 +122,18 @@ impl Forward {
 
     fn begin(&mut self, origin: Origin, quorum: Quorum, options: RequestOptions, deadline_us: u64) {
         self.options = options;
-        (self.origin, self.quorum, self.deadline_us) = (origin, quorum, deadline_us);
+        self.origin = origin;
+        self.quorum = quorum;
+        self.deadline_us = deadline_us;
         let write = self.saved.borrowed();
         self.bytes = write.key.bytes.len() + write.wanted.value_bytes();
         self.context.clear();
         if let Some(context) = write.context {
             context.encode(&mut self.context);
         }
-        (self.current, self.has_retried, self.repetition) = (None, false, Repetition::Forbidden);
+        self.current = None;
+        self.has_retried = false;
+        self.repetition = Repetition::Forbidden;
         self.may_be_answered = false;
         self.queued_with_us = None;
         self.tried.clear();
@@ -302,7 +308,8 @@ impl Forward {
     /// All replicas were asked, or none is up.
     fn end_of_list(&mut self, context: &EventContext<'_>) -> Next {
         if self.may_be_answered && !self.can_coordinate(context) {
-            (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
+            self.ends_us = self.deadline_us;
+            self.wake_us = self.deadline_us;
             return Next::Wait;
         }
         Next::Coordinate
@@ -324,7 +331,8 @@ impl Forward {
         let remaining_ms = self.deadline_us.saturating_sub(context.now.steady_us) / 1000;
         let deadline_ms = context.common.clock.read(context.now) + remaining_ms;
         let write = self.saved.borrowed();
-        let (key, hash) = (write.key.bytes, write.key.hash);
+        let key = write.key.bytes;
+        let hash = write.key.hash;
         let message = if self.is_put {
             *number += 1;
             Message::ForwardPut(ForwardPut {
@@ -340,7 +348,8 @@ impl Forward {
                 is_claimed: false,
             })
         } else {
-            let (quorum, own_last) = (context.shrunk(&write.key, self.quorum, self.options), self.own_last);
+            let quorum = context.shrunk(&write.key, self.quorum, self.options);
+            let own_last = self.own_last;
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false, is_last_resort: false }
         };
         let span = context.write_message(write.key.partition, id.request(), &message);

@@ -178,29 +178,42 @@ impl Get {
         let key = command.key;
         self.origin = command.origin;
         self.options = command.options;
-        (self.partition, self.hash) = (key.partition, key.hash);
+        self.partition = key.partition;
+        self.hash = key.hash;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
-        (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
+        self.own_last = command.own_last;
+        self.quorum = command.quorum;
+        self.deadline_us = command.deadline_us;
         self.loading_us = carrying_us(context.store.object_bytes(&key));
         self.deadline_us += self.loading_us;
-        (self.has_object, self.is_cold, self.has_hedge, self.loads) = (false, false, false, 0);
-        (self.asked, self.is_late, self.is_answered) = (Asked::Nobody, false, false);
-        (self.retry_us, self.writes) = (NODES_RETRY_US, command.writes);
+        self.has_object = false;
+        self.is_cold = false;
+        self.has_hedge = false;
+        self.loads = 0;
+        self.asked = Asked::Nobody;
+        self.is_late = false;
+        self.is_answered = false;
+        self.retry_us = NODES_RETRY_US;
+        self.writes = command.writes;
         context.common.counters.gets += 1;
     }
 
     /// Waits behind a write of the key.
     pub(crate) fn queue(&mut self) {
-        (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
+        self.phase = Phase::Queued;
+        self.wake_us = self.deadline_us;
     }
 
     /// Starts or retries the read.
     pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
         assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
-        (self.phase, self.quorum) = (Phase::Reading, context.current_quorum(self.quorum));
-        (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
+        self.phase = Phase::Reading;
+        self.quorum = context.current_quorum(self.quorum);
+        self.has_object = false;
+        self.asked = Asked::Nobody;
+        self.is_late = false;
         self.shrink_quorum(context);
         if bugs::SLOPPY_READ_IGNORES_PR.is_on() && self.options.has(RequestOptions::SLOPPY_READ) {
             self.quorum.pr = 0;
@@ -281,14 +294,18 @@ impl Get {
     /// `peer`.
     pub(crate) fn resume(&mut self, context: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
         assert!(self.phase == Phase::Done, "a free slot holds no read in flight");
-        (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
-        (self.is_owner, self.counts, self.has_object) = (true, true, true);
+        self.phase = Phase::Reading;
+        self.asked = if begun.owners > 2 { Asked::Enough } else { Asked::All };
+        self.is_owner = true;
+        self.counts = true;
+        self.has_object = true;
         self.own_last = self.own_last.filter(|own| own.clock > context.store.settled_to(self.partition));
         self.start_counting(context, begun);
         self.resolver.start_with(context.common.node, object, self.own_last);
         self.tally.answer(context.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
         self.tally.ask(peer, true);
-        (self.all_us, self.late_us) = (begun.hedge_us(context, peer), begun.late_us(context, peer));
+        self.all_us = begun.hedge_us(context, peer);
+        self.late_us = begun.late_us(context, peer);
         self.wake_us = self.deadline_us.min(self.all_us);
     }
 
@@ -508,7 +525,8 @@ impl Get {
     /// A new replica drops the requests of members that it does not know yet, and the quorum may need it.
     fn ask_silent_again(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
-        let (message, own) = (context.write_message(self.partition, id.request(), &read), context.common.node);
+        let message = context.write_message(self.partition, id.request(), &read);
+        let own = context.common.node;
         for silent in self.tally.waiting().filter(|silent| *silent != own) {
             context.send(silent, self.partition, &message);
         }
@@ -605,7 +623,9 @@ impl Get {
         let may =
             !self.origin.is_forward() && self.loads == 0 && at_us < self.deadline_us && !self.is_overtaken(context);
         if may && (self.is_counted || context.common.retry_budget.has_room(&context.common.limits, 0)) {
-            (self.phase, self.wake_us, self.retry_us) = (Phase::Waiting, at_us, next_retry_us(self.retry_us));
+            self.phase = Phase::Waiting;
+            self.wake_us = at_us;
+            self.retry_us = next_retry_us(self.retry_us);
         }
         self.phase == Phase::Waiting
     }

@@ -183,7 +183,8 @@ impl LargeReads {
 
 /// Takes over a read if its object is large.
 pub(crate) fn try_queue(context: &mut EventContext<'_>, reader: Reader, key: &Key<'_>) -> bool {
-    let (bytes, reads) = (context.store.object_bytes(key), &mut context.common.large_reads);
+    let bytes = context.store.object_bytes(key);
+    let reads = &mut context.common.large_reads;
     let is_small = bytes < reads.large_bytes && !reads.queued_keys.contains_key(&key.hash);
     if is_small || !context.routes.supports_with(reader.from, Feature::ReadFlowControl) {
         return false;
@@ -206,7 +207,8 @@ pub(crate) fn try_queue(context: &mut EventContext<'_>, reader: Reader, key: &Ke
 
 /// Takes the first queued read if the window has room for it. The caller must answer it.
 pub(crate) fn admit(context: &mut EventContext<'_>) -> Option<QueuedRead> {
-    let (reads, since_us) = (&mut context.common.large_reads, context.now.steady_us);
+    let reads = &mut context.common.large_reads;
+    let since_us = context.now.steady_us;
     // The key may have been written since.
     let first = reads.queued.front()?;
     let bytes = context.store.object_bytes(&first.key()).max(reads.large_bytes);
@@ -235,7 +237,8 @@ pub(crate) fn on_unsent(context: &mut EventContext<'_>, origin: Origin) {
 
 /// Repeats the notices, and ends the reads that have waited too long for room or for their acknowledgements.
 pub(crate) fn on_tick(context: &mut EventContext<'_>) {
-    let (now_us, reads) = (context.now.steady_us, &mut context.common.large_reads);
+    let now_us = context.now.steady_us;
+    let reads = &mut context.common.large_reads;
     if now_us < reads.next_notice_us {
         return;
     }

@@ -156,16 +156,22 @@ impl Put {
         let key = command.write.key;
         self.origin = command.origin;
         self.options = command.options;
-        (self.partition, self.hash) = (key.partition, key.hash);
+        self.partition = key.partition;
+        self.hash = key.hash;
         self.quorum = command.quorum;
         self.deadline_us = command.deadline_us;
         self.bytes = command.write.bytes();
         self.seen.clear();
         self.has_gathered_majority = false;
         self.loaded.clear();
-        (self.loads, self.stamped, self.is_answered, self.repetition) = (0, None, false, command.repetition);
-        (self.retry_us, self.grant) = (NODES_RETRY_US, None);
-        (self.is_blind, self.has_value) = (command.write.context.is_none(), command.write.wanted.value.is_some());
+        self.loads = 0;
+        self.stamped = None;
+        self.is_answered = false;
+        self.repetition = command.repetition;
+        self.retry_us = NODES_RETRY_US;
+        self.grant = None;
+        self.is_blind = command.write.context.is_none();
+        self.has_value = command.write.wanted.value.is_some();
         self.beside = None;
         self.proposal = Proposal::default();
         context.common.counters.puts += 1;
@@ -174,7 +180,8 @@ impl Put {
     /// Waits behind an earlier write of the key.
     pub(crate) fn queue(&mut self, command: &PutCommand<'_>) {
         self.saved.save(&command.write);
-        (self.phase, self.wake_us) = (Phase::Queued, self.deadline_us);
+        self.phase = Phase::Queued;
+        self.wake_us = self.deadline_us;
     }
 
     /// Starts or retries the write. With `fresh`, the command need not be copied.
@@ -222,7 +229,8 @@ impl Put {
 
     /// Reads the other replicas' versions, so that the delete replaces them (rule S7).
     fn gather(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        (self.phase, self.quorum) = (Phase::Gathering, context.current_quorum(self.quorum));
+        self.phase = Phase::Gathering;
+        self.quorum = context.current_quorum(self.quorum);
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
         let list = context.preference_list(self.partition, self.quorum.n);
         let state = context.routes.standing(self.partition);
@@ -335,7 +343,9 @@ impl Put {
                 self.copies.begin(context, &write.key, (self.quorum, self.deadline_us), self.kind(), healthy);
                 self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
                 self.copies.start(context, id, healthy.is_some());
-                if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
+                if let Some(grant) = self.grant
+                    && mutated(Mutation::CommitReportedEarly)
+                {
                     grant.tell_queue(
                         context,
                         self.partition,
@@ -358,7 +368,8 @@ impl Put {
                         self.refuse(context, Failure::NotCoordinating)
                     }
                     _ => {
-                        (self.phase, self.lacks) = (Phase::Waiting, Lack::Actor);
+                        self.phase = Phase::Waiting;
+                        self.lacks = Lack::Actor;
                         self.wake_us = self.deadline_us.min(context.now.steady_us + STAMP_RETRY_US);
                     }
                 }
@@ -403,14 +414,16 @@ impl Put {
         }
         // The surviving siblings may have changed by then.
         self.loaded.clear();
-        (self.phase, self.lacks) = (Phase::Waiting, Lack::Nodes);
+        self.phase = Phase::Waiting;
+        self.lacks = Lack::Nodes;
         self.wake_us = self.deadline_us.min(context.now.steady_us + self.retry_us);
         self.retry_us = next_retry_us(self.retry_us);
     }
 
     /// Reads the surviving siblings.
     fn load(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        (self.phase, self.wake_us) = (Phase::Loading, self.deadline_us);
+        self.phase = Phase::Loading;
+        self.wake_us = self.deadline_us;
         self.loaded.clear();
         let homes: SmallVec<[Home; 2]> = context.common.held.homes.clone();
         assert!(!homes.is_empty(), "siblings are somewhere");

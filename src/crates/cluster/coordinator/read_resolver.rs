@@ -231,7 +231,8 @@ impl ReadResolver {
         if self.is_unanimous() {
             return None;
         }
-        let (have, own_last) = (versions_of(&self.have), self.own_last);
+        let have = versions_of(&self.have);
+        let own_last = self.own_last;
         let adds = |to: &Versions, versions: &Versions| {
             let adds_own = own_last.is_some_and(|own| versions.context.covers(own) && !to.context.covers(own));
             adds_own || !to.is_unchanged_by(versions)

@@ -506,8 +506,8 @@ impl Requests {
         while has_room(context)
             && let Some(slot) = self.put_timers.pop_due(steady_us)
         {
-            let (id, is_crowded) =
-                (self.puts.at(slot).expect("a deadline is of a write in flight"), self.is_crowded(context));
+            let id = self.puts.at(slot).expect("a deadline is of a write in flight");
+            let is_crowded = self.is_crowded(context);
             let put = self.puts.get(id).expect("it is there");
             put.on_time(context, id, is_crowded);
             assert!(
@@ -627,7 +627,8 @@ impl Requests {
             let may_keep = list.owners.contains(&node) || list.fallbacks().any(|fallback| fallback == node);
             // A write that waited here would overwrite the same client's later write (rule S9).
             let may_wait = !forward.is_overtaken(context) || Copies::is_possible(context, partition, command.quorum);
-            let (key, write) = (&command.write.key, &command.write.wanted);
+            let key = &command.write.key;
+            let write = &command.write.wanted;
             let refusal = if may_keep {
                 context.own_refusal(key, write)
             } else {

@@ -36,7 +36,8 @@ pub(crate) fn return_object(context: &mut EventContext<'_>, origin: Origin, key:
 
 /// Gives an object to every node that may coordinate the key's next read or write.
 pub(crate) fn repair_coordinators(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
-    let (routes, own) = (context.routes, context.common.node);
+    let routes = context.routes;
+    let own = context.common.node;
     let replicas = routes.owners(key.partition).iter().copied();
     repair_now(context, key, object, replicas.filter(|replica| *replica == own || routes.is_up(*replica)));
     if context.starts_empty(key.partition, key.bytes) {

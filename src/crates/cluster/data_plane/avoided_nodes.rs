@@ -104,7 +104,8 @@ impl AvoidedNodes {
     pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, timeout_us: impl Fn() -> u64) {
         if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node && silent.until_us <= now_us) {
             // The probe times out before then, and the node is avoided again.
-            (silent.trial, silent.until_us) = (Some(request), now_us + 2 * timeout_us());
+            silent.trial = Some(request);
+            silent.until_us = now_us + 2 * timeout_us();
         }
     }
 

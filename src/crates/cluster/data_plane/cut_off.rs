@@ -102,7 +102,8 @@ impl Suspects {
 
     /// `None` for a key that is not served when cut off.
     pub(crate) fn cut_off_after(&self, routes: &dyn Routes, key: &[u8]) -> Option<CutOffAfter> {
-        let (table, index) = (routes.keyspaces(), routes.keyspaces().find(key));
+        let table = routes.keyspaces();
+        let index = routes.keyspaces().find(key);
         let after =
             if mutated(Mutation::SuspicionShrinksQuorum) { CutOffAfter::MIN } else { table.cut_off_after(index) };
         table.policy_at(index).serves_cut_off.unwrap_or(self.serves_cut_off).then_some(after)
@@ -217,7 +218,8 @@ impl EventContext<'_> {
             return;
         };
         let Some(left_us) = after.as_us().checked_sub(silent_us) else { return };
-        let (cut_off_us, grace_us) = (self.now.steady_us + left_us, GRACE_US + 2 * self.round_trip_us());
+        let cut_off_us = self.now.steady_us + left_us;
+        let grace_us = GRACE_US + 2 * self.round_trip_us();
         let may_extend = options.has(RequestOptions::SHRINKING) && !options.has(RequestOptions::IS_EXTENDED);
         if may_extend && deadline_us.abs_diff(cut_off_us) < grace_us && !mutated(Mutation::DeadlineBeforeCutOff) {
             *deadline_us = cut_off_us + grace_us;

@@ -244,7 +244,8 @@ impl Effects {
     /// The bytes of a span of this list.
     #[must_use]
     pub fn bytes(&self, span: &Span) -> &[u8] {
-        let (start, end) = (span.start as usize, span.end as usize);
+        let start = span.start as usize;
+        let end = span.end as usize;
         self.bytes.get(start..end).expect("a span is of the list that it came with")
     }
 

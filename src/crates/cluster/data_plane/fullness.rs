@@ -107,7 +107,8 @@ impl EventContext<'_> {
         reports.has_changed = false;
         reports.has_broadcast_since_tick = true;
         reports.repeat_at_us = self.now.steady_us + REPEAT_US;
-        let (routes, own) = (self.routes, self.common.node);
+        let routes = self.routes;
+        let own = self.common.node;
         let owned = std::iter::successors(self.store.partition_from(0), |last| self.store.partition_from(last + 1));
         let partitions: Vec<PartitionId> = owned.take_while(|partition| routes.has(*partition)).collect();
         for &node in routes.keepers().iter().filter(|node| **node != own && routes.is_up(**node)) {

@@ -146,7 +146,9 @@ impl Peer {
     fn note_distance(&mut self, took_us: u64, now_us: u64) {
         let [current, previous] = self.shortest_us.get_or_insert([took_us; 2]);
         if now_us >= self.window_us + DISTANCE_WINDOW_US {
-            (*previous, *current, self.window_us) = (*current, took_us, now_us);
+            *previous = *current;
+            *current = took_us;
+            self.window_us = now_us;
         }
         *current = took_us.min(*current);
     }
@@ -154,7 +156,9 @@ impl Peer {
     fn start(&mut self, timing: Timing, request: RequestId, now_us: u64) {
         let timed = &mut self.stopwatches[timing as usize].timed;
         if timed.is_none() {
-            (*timed, self.timed_us, self.has_untimed) = (Some((request, now_us)), now_us, false);
+            *timed = Some((request, now_us));
+            self.timed_us = now_us;
+            self.has_untimed = false;
         }
     }
 
@@ -224,7 +228,8 @@ impl Latencies {
         for node in members.into_iter().filter(|node| *node != own) {
             while before.next_if(|peer| peer.node < node).is_some() {}
             let peer = before.next_if(|peer| peer.node == node).unwrap_or_else(|| Peer::new(node));
-            let (zone, is_up) = (routes.zone(node), routes.is_up(node));
+            let zone = routes.zone(node);
+            let is_up = routes.is_up(node);
             // A member that returns starts without a score, but is as far away as before.
             let peer =
                 if is_up { peer } else { Peer { shortest_us: peer.shortest_us, tier: peer.tier, ..Peer::new(node) } };
@@ -245,7 +250,10 @@ impl Latencies {
         let Some(peer) = self.peer_mut(node) else { return };
         peer.replied_us = now_us;
         let timed = peer.stopwatches[timing as usize].timed.take_if(|(timed, _)| *timed == request);
-        if let Some((_, sent_us)) = timed.filter(|_| !is_refusal && !has_stalled) {
+        if let Some((_, sent_us)) = timed
+            && !is_refusal
+            && !has_stalled
+        {
             peer.note_round_trip(timing, sent_us, now_us);
         }
     }
@@ -346,11 +354,13 @@ impl Latencies {
         zones.sort_unstable();
         zones.dedup_by_key(|(zone, _)| *zone);
         zones.sort_unstable_by_key(|(_, us)| *us);
-        let (mut tier, mut tier_us) = (0u8, zones.first().map_or(0, |(_, us)| *us));
+        let mut tier = 0u8;
+        let mut tier_us = zones.first().map_or(0, |(_, us)| *us);
         let mut tiers = Vec::new();
         for (zone, us) in zones {
             if us > tier_us + tier_us / 4 + NEAR_US {
-                (tier, tier_us) = (tier.saturating_add(1), us);
+                tier = tier.saturating_add(1);
+                tier_us = us;
             }
             tiers.push((Some(zone), tier));
         }
@@ -382,10 +392,12 @@ impl Latencies {
             let Stopwatch { timed, limit_us, .. } = &peer.stopwatches[Timing::Read as usize];
             timed.zip(*limit_us).is_some_and(|((_, sent_us), limit_us)| now_us > sent_us + limit_us)
         });
-        let responsiveness = match is_demoted || peer.is_some_and(|peer| peer.is_on_probation) {
-            _ if is_overdue => Responsiveness::Overdue,
-            true => Responsiveness::Slow,
-            false => Responsiveness::Normal,
+        let responsiveness = if is_overdue {
+            Responsiveness::Overdue
+        } else if is_demoted || peer.is_some_and(|peer| peer.is_on_probation) {
+            Responsiveness::Slow
+        } else {
+            Responsiveness::Normal
         };
         Rank { responsiveness, tier: peer.map_or(0, |peer| peer.tier) }
     }
@@ -409,9 +421,10 @@ impl Latencies {
     /// fallback would store hints for writes that the other replicas have acknowledged anyway.
     pub(crate) fn timeout_us(&self, node: NodeId, timing: Timing, limits: &Limits) -> u64 {
         let least_us = limits.reroute_after_us;
-        let Some(peer) = self.peer(node).filter(|_| !mutated(Mutation::TimeoutIgnoresRoundTrip)) else {
+        let Some(peer) = self.peer(node) else { return least_us };
+        if mutated(Mutation::TimeoutIgnoresRoundTrip) {
             return least_us;
-        };
+        }
         let limit_us = peer.stopwatches[timing as usize].limit_us.unwrap_or(0);
         // The upper bound leaves time for two more attempts within the default deadline.
         limit_us.clamp(least_us, 3 * least_us) + peer.slack_us()

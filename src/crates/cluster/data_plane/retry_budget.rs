@@ -42,7 +42,8 @@ impl RetryBudget {
             (false, true) => (self.commands, self.bytes) = (self.commands + 1, self.bytes + bytes),
             (true, false) => {
                 assert!(self.commands > 0 && self.bytes >= bytes, "a waiting command is counted");
-                (self.commands, self.bytes) = (self.commands - 1, self.bytes - bytes);
+                self.commands -= 1;
+                self.bytes -= bytes;
             }
             _ => {}
         }

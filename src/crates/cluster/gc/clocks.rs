@@ -237,7 +237,8 @@ impl MemberClocks {
     /// Begins the wait for the members' clocks after a start or a step, or when a member that can decide comes up. Ends
     /// it when a majority agrees, or when no more can be learned.
     fn review_wait(&mut self, context: &mut EventContext<'_>) {
-        let (routes, now_us) = (context.routes, context.now.steady_us);
+        let routes = context.routes;
+        let now_us = context.now.steady_us;
         let is_missing = |node: &&NodeId| **node != context.common.node && !self.ahead_ms.contains_key(node);
         let missing = routes.members().iter().filter(is_missing);
         let unheard = missing.clone().filter(|node| routes.is_up(**node)).count();

@@ -125,8 +125,10 @@ impl Horizons {
         let interval_us = context.common.limits.floor_interval_us;
         self.spacing_us = interval_us / self.looked.max(1);
         let next_us = self.began_us.map_or(0, |began_us| began_us + interval_us).max(context.now.steady_us);
-        (self.began_us, self.next_us) = (Some(next_us), next_us);
-        (self.partition, self.looked) = (0, 0);
+        self.began_us = Some(next_us);
+        self.next_us = next_us;
+        self.partition = 0;
+        self.looked = 0;
     }
 
     /// Starts a round if this node is the partition's first replica and there is something to purge.
@@ -147,9 +149,10 @@ impl Horizons {
         }
         let own = context.common.node;
         let others = context.routes.keepers().iter().copied().filter(|node| *node != own);
-        let others: Nodes = match mutated(Mutation::SilentMemberSkipped) {
-            true => others.filter(|node| context.routes.is_up(*node)).collect(),
-            false => others.collect(),
+        let others: Nodes = if mutated(Mutation::SilentMemberSkipped) {
+            others.filter(|node| context.routes.is_up(*node)).collect()
+        } else {
+            others.collect()
         };
         if others.iter().any(|node| !context.routes.is_up(*node)) {
             return;
@@ -172,7 +175,8 @@ impl Horizons {
     /// Sends a request to all nodes in `waiting`.
     fn ask(&mut self, context: &mut EventContext<'_>, handle: Handle, request: &Message<'_>) {
         let round = self.rounds.get(handle).expect("it is in flight");
-        let (partition, waiting) = (round.partition, round.waiting.clone());
+        let partition = round.partition;
+        let waiting = round.waiting.clone();
         let message = context.write_message(partition, handle.request(), request);
         waiting.into_iter().for_each(|node| context.send(node, partition, &message));
         self.timers.set(handle.slot(), context.now.steady_us + context.exchange_timeout_us());
@@ -211,7 +215,8 @@ impl Horizons {
         {
             // The replica's clock is behind, so the comparison begins again at its cutoff. It gets a new request id,
             // because a late reply is about another root.
-            let (cut, is_lower) = (cut_of(epoch), cut_of(epoch) < round.cut);
+            let cut = cut_of(epoch);
+            let is_lower = cut_of(epoch) < round.cut;
             let again = Round { cut, step: HorizonStep::Lows, waiting: Nodes::new(), ..*round };
             self.end(handle);
             if let Some(handle) = is_lower.then(|| self.rounds.reserve()).flatten() {
@@ -276,12 +281,14 @@ impl Horizons {
     fn compare(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let own = context.common.node;
         let round = self.rounds.get(handle).expect("it is in flight");
-        let (partition, cut) = (round.partition, round.cut);
+        let partition = round.partition;
+        let cut = round.cut;
         round.waiting = context.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if round.waiting.is_empty() {
             return self.go_on(context, handle);
         }
-        let (floor, root) = (context.store.floor(partition), context.store.root_at(partition, cut));
+        let floor = context.store.floor(partition);
+        let root = context.store.root_at(partition, cut);
         self.ask(context, handle, &Message::Exchange(ExchangeMessage::RootRead { cut, root, floor }));
     }
 
@@ -303,7 +310,8 @@ impl Horizons {
 
 /// Whether all replicas of a partition are complete and no other node holds any of its data.
 fn is_quiet(context: &EventContext<'_>, partition: PartitionId) -> bool {
-    let (routes, state) = (context.routes, context.routes.standing(partition));
+    let routes = context.routes;
+    let state = context.routes.standing(partition);
     let are_complete = (0..routes.owners(partition).len()).all(|position| state.whole >> position & 1 == 1);
     let are_alone = routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty();
     are_complete && are_alone && !state.is_elsewhere && !state.is_moving && !state.is_part

@@ -110,7 +110,8 @@ pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quo
 /// detector. Partial replicas make no majority, and they count for R only when all nodes that may have data reply.
 #[must_use]
 pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
-    let (needed, state) = (promises_needed(quorum), routes.standing(partition));
+    let needed = promises_needed(quorum);
+    let state = routes.standing(partition);
     let owners = || routes.owners(partition).iter().take(usize::from(quorum.n));
     let complete = (0..owners().count()).filter(|place| state.whole >> place & 1 == 1).count();
     let asks_all_holders = !state.is_elsewhere || is_unanimous(routes, partition, quorum.n);
@@ -445,7 +446,8 @@ impl Acceptor {
 
     /// Promises a key to a ballot, in memory. On rejection, returns the clock that a ballot must exceed.
     pub(crate) fn give(&mut self, (store, unix_ms): (&dyn Store, u64), hash: u128, ballot: Dot) -> Result<(), Clock> {
-        let (forgotten, before) = (self.begin(store, unix_ms), self.of(hash).copied());
+        let forgotten = self.begin(store, unix_ms);
+        let before = self.of(hash).copied();
         let known = before.map(|promise| promise.ballot);
         // A remembered promise is the key's highest, whatever was evicted for other keys since.
         if known.is_none() && ballot.clock <= forgotten {

@@ -71,7 +71,8 @@ pub(crate) fn expect_accept(context: &mut EventContext<'_>, partition: Partition
 
 /// Whether the accept of a recent promise in a draining partition has yet to arrive.
 pub(crate) fn expects_accept(context: &EventContext<'_>) -> bool {
-    let (drain, acceptor) = (&context.common.drain, &context.common.acceptor);
+    let drain = &context.common.drain;
+    let acceptor = &context.common.acceptor;
     let mut recent = drain.promises.iter().rev().take_while(|promise| promise.until_us > context.now.steady_us);
     recent.any(|promise| drain.includes(promise.partition) && acceptor.awaits_accept(promise.hash))
 }
@@ -81,7 +82,8 @@ pub(crate) fn begin(context: &mut EventContext<'_>, next: &dyn Routes) {
     if !context.common.drain.partitions.is_empty() {
         return;
     }
-    let (store, routes) = (&*context.store, context.routes);
+    let store = &*context.store;
+    let routes = context.routes;
     let partitions = std::iter::successors(store.partition_from(0), |last| store.partition_from(last.checked_add(1)?));
     let has_changed = |partition: &PartitionId| routes.standing(*partition).mark != next.standing(*partition).mark;
     context.common.drain.partitions = partitions.filter(has_changed).collect();

@@ -103,7 +103,8 @@ pub(crate) fn transfer_us(bytes: usize) -> Option<u32> {
 
 /// Ends the extension up to `until_us` of a write that is committed, here and at the other replicas.
 pub(crate) fn end_write(context: &mut EventContext<'_>, partition: PartitionId, hash: u128, until_us: u64) {
-    let (now_us, own) = (context.now.steady_us, context.common.node);
+    let now_us = context.now.steady_us;
+    let own = context.common.node;
     let is_of_next_round = |current_us: u64| current_us != until_us && current_us > now_us;
     if context.common.leases.extended_until_us(hash).is_some_and(is_of_next_round) {
         return;

@@ -178,7 +178,8 @@ impl Proposer {
         deletes: bool,
         sender_mark: Option<Fingerprint>,
     ) {
-        let (key, now_us) = (command.key, context.now.steady_us);
+        let key = command.key;
+        let now_us = context.now.steady_us;
         self.is_sender_back = matches!(command.origin, Origin::Forward { from, .. } if !context.routes.is_up(from));
         self.extended_to_us = now_us;
         self.sender_mark = sender_mark;
@@ -187,14 +188,23 @@ impl Proposer {
         self.progress_us = None;
         self.contention = None;
         self.began_us = now_us;
-        (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
-        (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
+        self.deletes = deletes;
+        self.is_last_resort = deletes && command.origin.is_forward();
+        self.origin = command.origin;
+        self.partition = key.partition;
+        self.hash = key.hash;
         self.refused_by.clear();
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
-        (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
-        (self.above, self.tries, self.retry_us) = (Clock::ZERO, 0, NODES_RETRY_US);
-        (self.ballot, self.through, self.has_turned_away) = (None, None, false);
+        self.own_last = command.own_last;
+        self.quorum = command.quorum;
+        self.deadline_us = command.deadline_us;
+        self.above = Clock::ZERO;
+        self.tries = 0;
+        self.retry_us = NODES_RETRY_US;
+        self.ballot = None;
+        self.through = None;
+        self.has_turned_away = false;
     }
 
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
@@ -233,7 +243,8 @@ impl Proposer {
         }
         self.mark = context.routes.standing(self.partition).mark;
         self.is_unanimous = is_unanimous(context.routes, self.partition, self.quorum.n);
-        (self.has_object, self.loads) = (false, 0);
+        self.has_object = false;
+        self.loads = 0;
         self.promised.clear();
         self.waiting.clear();
         // No replica is asked for a write that was replaced, deleted or evicted for good.
@@ -465,7 +476,9 @@ impl Proposer {
 
     /// Advances the round as far as the replies so far allow.
     fn proceed(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        if let Some(acceptor) = self.through.filter(|_| self.phase == Phase::Asking) {
+        if let Some(acceptor) = self.through
+            && self.phase == Phase::Asking
+        {
             if self.waiting.is_empty() {
                 self.refused_by.push(acceptor);
                 context.common.silent_acceptors.retain(|silent| *silent != acceptor && context.routes.is_up(*silent));
@@ -505,7 +518,9 @@ impl Proposer {
             return;
         }
         if has_quorum && (has_own || self.waiting.is_empty()) {
-            if let Some(dot) = self.rare_value(context).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
+            if let Some(dot) = self.rare_value(context)
+                && !mutated(Mutation::PlainValueNotSpread)
+            {
                 return self.spread_value(context, dot);
             }
             let reach = if has_own && self.is_committed(context) { Reach::Owners } else { Reach::Nodes };
@@ -535,7 +550,8 @@ impl Proposer {
     /// Copies on a majority do not prove that for a Paxos write: repair stores it without checking promises, so a write
     /// with a higher ballot that has not seen it may still replace it. Only its proposer knows.
     fn is_committed(&self, context: &EventContext<'_>) -> bool {
-        let (object, floor) = (self.resolver.object(), context.store.floor(self.partition));
+        let object = self.resolver.object();
+        let floor = context.store.floor(self.partition);
         let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
             Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
                 context.common.acceptor.is_committed(self.hash, sibling.dot.clock)
@@ -557,7 +573,8 @@ impl Proposer {
     /// there for that later round, in case this one extends its expiry (rule E7).
     fn rare_value(&self, context: &EventContext<'_>) -> Option<Dot> {
         // A hint may still have an evicted value, which no replica would store.
-        let (object, floor) = (self.resolver.object(), context.store.settled_to(self.partition));
+        let object = self.resolver.object();
+        let floor = context.store.settled_to(self.partition);
         let is_rare = |value: &SiblingRef<'_>| {
             let must_spread = value.dot.actor != Actor::CLAIMS
                 || value.is_retained_for_extension()
@@ -584,8 +601,8 @@ impl Proposer {
             // The acceptors with room may have it on a majority.
             return;
         }
-        let (key, object) =
-            (Key { bytes: &self.key, partition: self.partition, hash: self.hash }, self.resolver.object());
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+        let object = self.resolver.object();
         if with_room.is_empty() {
             full.into_iter().for_each(|replica| repair_full_replica(context, &key, object, replica));
         }
@@ -607,7 +624,8 @@ impl Proposer {
 
     /// Backs off until more or other acceptors may respond.
     fn wait(&mut self) {
-        (self.phase, self.awaits_store) = (Phase::Waiting, false);
+        self.phase = Phase::Waiting;
+        self.awaits_store = false;
         self.refused_by.clear();
         self.is_last_resort &= self.origin.is_forward();
         self.wake_us = 0;

@@ -175,7 +175,8 @@ impl Assignment {
     pub(crate) fn take(&mut self, node: u16) -> bool {
         let free_slots = self.free_slots[usize::from(node)];
         let number = usize::from(self.zone_of[usize::from(node)]);
-        let (before, mut after) = (self.zones[number], self.zones[number]);
+        let before = self.zones[number];
+        let mut after = self.zones[number];
         if free_slots == 0 || before.taken == before.most {
             return false;
         }

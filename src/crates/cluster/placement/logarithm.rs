@@ -61,7 +61,10 @@ const fn ln_steps() -> [u64; STEPS] {
     let mut index = 0;
     while index < STEPS {
         let z = ((index as u128) << 64) / (2 * STEPS + index) as u128;
-        let (square, mut power, mut sum, mut odd) = ((z * z) >> 64, z, 0, 1);
+        let square = (z * z) >> 64;
+        let mut power = z;
+        let mut sum = 0;
+        let mut odd = 1;
         while power > 0 {
             sum += power / odd;
             power = (power * square) >> 64;

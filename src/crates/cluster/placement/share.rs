@@ -71,7 +71,8 @@ fn divide(total: Share, weights: &[u64], bounds: &[(u64, u64)]) -> Vec<Share> {
         let left = total.above.saturating_sub(taken * total.below);
         let below = total.below * weight;
         let plain = |index: usize| left * u128::from(weights[index]);
-        let (mut missing, mut over) = (0, 0);
+        let mut missing = 0;
+        let mut over = 0;
         for index in &free {
             missing += (u128::from(bounds[*index].0) * below).saturating_sub(plain(*index));
             over += plain(*index).saturating_sub(u128::from(bounds[*index].1) * below);

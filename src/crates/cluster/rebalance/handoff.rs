@@ -205,11 +205,13 @@ impl Rebalancer {
         }
         let state = context.routes.standing(partition);
         if is_target && state.is_part {
-            let (mark, is_repeat) = (state.mark, self.completed.contains(&partition));
+            let mark = state.mark;
+            let is_repeat = self.completed.contains(&partition);
             let bootstrap = Bootstrap { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
             let known = self.bootstraps.entry(partition).or_insert(bootstrap);
             if known.mark != mark {
-                (known.mark, known.not_before_us) = (mark, 0);
+                known.mark = mark;
+                known.not_before_us = 0;
                 known.covered.clear();
             }
         } else {
@@ -223,7 +225,9 @@ impl Rebalancer {
         if leaving.awaits_targets && may_be_copied(context, partition) {
             // Offer each partition as soon as its targets are ready. The backoffs began together, and would expire
             // together.
-            (leaving.awaits_targets, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
+            leaving.awaits_targets = false;
+            leaving.until_us = 0;
+            leaving.pause_us = PAUSE_US.0;
         }
         if leaving.step == HandoffStep::Released && !is_undecided {
             // The control plane rejected the release: the serving or target replicas have changed.
@@ -303,7 +307,8 @@ impl Rebalancer {
 
     /// Takes the next step of a handoff.
     fn go_on(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
-        let (may, state) = (may_be_copied(context, partition), context.routes.standing(partition));
+        let may = may_be_copied(context, partition);
+        let state = context.routes.standing(partition);
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_over = context.now.steady_us >= leaving.until_us;
         leaving.awaits_targets = !may && leaving.step != HandoffStep::Released;
@@ -358,7 +363,8 @@ impl Rebalancer {
         leaving.offered_us = context.now.steady_us;
         if !is_again {
             self.rounds += 1;
-            (leaving.step, leaving.round) = (step, self.rounds);
+            leaving.step = step;
+            leaving.round = self.rounds;
             leaving.promised.clear();
         }
         // The last round keeps the deadline that was set when the partition closed.
@@ -467,7 +473,9 @@ impl Rebalancer {
     /// replicas count.
     pub(crate) fn on_caught_up(&mut self, context: &mut EventContext<'_>, task: CatchUpTask, is_same: bool) {
         let CatchUpTask { partition, peer, offer } = task;
-        if let Some(offer) = offer.filter(|_| keeps_all(context, partition)) {
+        if let Some(offer) = offer
+            && keeps_all(context, partition)
+        {
             // A node that acknowledges a handoff discards the acknowledgements of its own.
             if let Some(leaving) = self.leaving.get_mut(&partition) {
                 leaving.rest(context.now);
@@ -503,7 +511,9 @@ impl Rebalancer {
 
     /// Handles a failed task: the peer did not reply, or could not supply everything.
     pub(crate) fn on_failed(&mut self, context: &EventContext<'_>, task: CatchUpTask) {
-        if let Some(bootstrap) = self.bootstraps.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
+        if let Some(bootstrap) = self.bootstraps.get_mut(&task.partition)
+            && task.offer.is_none()
+        {
             bootstrap.not_before_us = context.now.steady_us + PAUSE_US.0;
             bootstrap.failures += 1;
         }
@@ -533,7 +543,8 @@ impl Report {
 impl Handoff {
     /// A handoff that may be offered at once.
     fn new() -> Self {
-        let (step, promised) = (HandoffStep::Resting, Nodes::new());
+        let step = HandoffStep::Resting;
+        let promised = Nodes::new();
         Self {
             step,
             round: 0,
@@ -559,9 +570,10 @@ impl Handoff {
     /// Whether all target replicas have acknowledged.
     fn has_all(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
         let mut targets = context.routes.target_replicas(partition).iter();
-        match mutated(Mutation::OnePromiseIsEnough) {
-            true => !self.promised.is_empty(),
-            false => targets.all(|target_replica| self.promised.contains(target_replica)),
+        if mutated(Mutation::OnePromiseIsEnough) {
+            !self.promised.is_empty()
+        } else {
+            targets.all(|target_replica| self.promised.contains(target_replica))
         }
     }
 }
@@ -602,7 +614,8 @@ impl Bootstrap {
 
 /// The other serving replicas that are complete.
 fn complete_replicas<'a>(context: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
-    let (complete, own) = (context.routes.standing(partition).whole, context.common.node);
+    let complete = context.routes.standing(partition).whole;
+    let own = context.common.node;
     let owners = context.routes.owners(partition).iter().copied().enumerate();
     owners.filter(move |(position, node)| complete >> position & 1 == 1 && *node != own).map(|(_, node)| node)
 }

@@ -244,7 +244,9 @@ impl ReplicaStates {
         if self.ring != ring.fingerprint() {
             self.partitions.iter_mut().for_each(|known| known.is_copied = false);
         }
-        (self.wanted, self.copies, self.ring) = (ring.wanted(), ring.copies(), ring.fingerprint());
+        self.wanted = ring.wanted();
+        self.copies = ring.copies();
+        self.ring = ring.fingerprint();
     }
 
     /// Adopts a map and a ring without declaring any state: [`ReplicaStates::begin`] follows.
@@ -297,7 +299,8 @@ impl ReplicaStates {
             map.iter().map(|(node, entry)| (node, member(node, entry))).collect();
         // The map may still have this node's announcement from before an upgrade.
         members.entry(self.own).and_modify(|member| {
-            (member.silent, member.version) = (None, self.version_max);
+            member.silent = None;
+            member.version = self.version_max;
         });
         members
     }
@@ -332,8 +335,8 @@ impl ReplicaStates {
         incarnation: u16,
         clocks: &mut Clocks<'_>,
     ) -> bool {
-        let (state, is_target_replica) =
-            (self.own_state(partition), self.target_replicas(partition).contains(&self.own));
+        let state = self.own_state(partition);
+        let is_target_replica = self.target_replicas(partition).contains(&self.own);
         let row = self.row(partition);
         let is_same = row.standing.mark == mark;
         let next = match finding {
@@ -554,7 +557,8 @@ impl ReplicaStates {
 
     fn look_at(&mut self, partition: PartitionId, clocks: &mut Clocks<'_>) {
         loop {
-            let (own, state) = (self.own, self.own_state(partition));
+            let own = self.own;
+            let state = self.own_state(partition);
             let is_target_replica = self.target_replicas(partition).contains(&own);
             let counted = self.counted(partition);
             let before = &self.partitions[usize::from(partition)].counted;

@@ -47,7 +47,8 @@ impl Safety {
     pub fn of_routes(routes: &dyn Routes, partitions: u16, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
         for partition in 0..partitions {
-            let (targets, owners) = (routes.target_replicas(partition), routes.owners(partition));
+            let targets = routes.target_replicas(partition);
+            let owners = routes.owners(partition);
             safety.add(targets, owners, &routes.standing(partition), &is_up);
         }
         safety
@@ -71,7 +72,9 @@ impl Safety {
         let complete =
             owners.iter().enumerate().filter(|(position, _)| state.whole >> position & 1 == 1).map(|(_, node)| *node);
         let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = complete.partition(|node| is_up(*node));
-        let (count, copies, enough) = (answering.len(), targets.len(), enough(targets.len()));
+        let count = answering.len();
+        let copies = targets.len();
+        let enough = enough(targets.len());
         self.fewest = if self.partitions == 0 { count } else { self.fewest.min(count) };
         self.partitions += 1;
         self.copies = copies;

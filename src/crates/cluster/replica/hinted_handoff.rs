@@ -163,7 +163,9 @@ impl Hints {
             if !replay.has_failed {
                 replay.pause_us = pause_us;
             }
-            (replay.cursor, replay.is_at_end, replay.has_failed) = (0, false, false);
+            replay.cursor = 0;
+            replay.is_at_end = false;
+            replay.has_failed = false;
         }
     }
 
@@ -171,7 +173,8 @@ impl Hints {
     pub(crate) fn on_up(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         if let Ok(index) = self.replays.binary_search_by_key(&node, |replay| replay.target) {
             let replay = &mut self.replays[index];
-            (replay.not_before_us, replay.pause_us) = (0, context.common.limits.hint_backoff_us.0);
+            replay.not_before_us = 0;
+            replay.pause_us = context.common.limits.hint_backoff_us.0;
         }
         self.next_scan_us = 0;
     }
@@ -237,7 +240,9 @@ impl Hints {
         };
         self.replays[index].in_flight += 1;
         let handover = self.handovers.get(handle).expect("just allocated");
-        (handover.target, handover.partition, handover.hash) = (Some(target), partition, hash);
+        handover.target = Some(target);
+        handover.partition = partition;
+        handover.hash = hash;
         handover.waiting.clear();
         self.timers.set(handle.slot(), context.now.steady_us + context.common.limits.hint_timeout_us);
         context.load(handle.token(0), Home::Hinted { partition, target }, &Key { bytes: &[], partition, hash });
@@ -282,7 +287,9 @@ impl Hints {
             || (mutated(Mutation::HintSkipsTombstones) && view.siblings().all(|sibling| sibling.value.is_none()));
         handover.key.clear();
         handover.key.extend_from_slice(key);
-        (handover.waiting, handover.is_rerouted, handover.hash) = (receivers, is_rerouted, hash);
+        handover.waiting = receivers;
+        handover.is_rerouted = is_rerouted;
+        handover.hash = hash;
         let partition = handover.partition;
         if !handover.waiting.contains(&context.common.node)
             && needs_own_copy(context, &Key { bytes: key, partition, hash }, &handover.handed)
@@ -291,11 +298,10 @@ impl Hints {
         }
         let remaining_us = context.common.limits.hint_timeout_us + carrying_us(object.len());
         let is_full = |node: &NodeId| context.fullness_of(*node, partition).is_some();
-        let write = match handover.waiting.iter().any(is_full) && context.routes.supports(Feature::FullnessReports) {
-            true => Message::WriteIfRoom { hash, key, object, is_accept: false, is_early: false },
-            false => {
-                Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false }
-            }
+        let write = if handover.waiting.iter().any(is_full) && context.routes.supports(Feature::FullnessReports) {
+            Message::WriteIfRoom { hash, key, object, is_accept: false, is_early: false }
+        } else {
+            Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false }
         };
         let message = context.write_message(partition, handle.request(), &write);
         let mut is_purged = false;
@@ -304,7 +310,8 @@ impl Hints {
                 context.send(node, partition, &message);
                 continue;
             }
-            let (own, mut rest) = (Key { bytes: key, partition, hash }, Vec::new());
+            let own = Key { bytes: key, partition, hash };
+            let mut rest = Vec::new();
             let merged = without_own_deleted(context, &own, object);
             match without_purged(&*context.store, &own, merged.as_deref().unwrap_or(object), &mut rest) {
                 Left::Others(_) => is_purged = true,
@@ -387,14 +394,18 @@ impl Hints {
                 || mutated(Mutation::HintSkipsTombstones),
             "a hint is dropped only when all its recipients have stored it (rule S5)"
         );
-        let (partition, hash) = (handover.partition, handover.hash);
+        let partition = handover.partition;
+        let hash = handover.hash;
         let target = handover.target.expect("every handover has a target");
         let home = Home::Hinted { partition, target };
         let key = Key { bytes: &handover.key, partition, hash };
         context.store.versions(home, &key, &mut self.kept);
         let newest = handover.handed.siblings.last().map(|version| version.dot);
         let is_same = self.kept == handover.handed || mutated(Mutation::HintForgetsAdded);
-        let Some(dot) = newest.filter(|_| is_same) else { return };
+        let Some(dot) = newest else { return };
+        if !is_same {
+            return;
+        }
         assert!(handover.handed.context.covers(dot), "a hint's context covers its versions");
         context.common.counters.hints_handed_over += 1;
         context.common.counters.hints_rerouted += u64::from(handover.is_rerouted);
@@ -451,7 +462,8 @@ impl Hints {
 /// Drops a hint whose record is damaged. It can never be handed over, and would stop tombstone GC in the whole cluster.
 /// Anti-entropy brings its target the write from the other replicas.
 fn drop_if_damaged(context: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) {
-    let (home, mut lost) = (Home::Hinted { partition: name.partition, target }, Versions::default());
+    let home = Home::Hinted { partition: name.partition, target };
+    let mut lost = Versions::default();
     if !context.store.is_damaged(home, name) {
         return;
     }
@@ -495,7 +507,8 @@ fn receivers(
     partition: PartitionId,
     target: NodeId,
 ) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
-    let (owners, targets) = (context.routes.owners(partition), context.routes.target_replicas(partition));
+    let owners = context.routes.owners(partition);
+    let targets = context.routes.target_replicas(partition);
     if mutated(Mutation::HintToAnyOwner) {
         let any = owners.iter().find(|owner| **owner != context.common.node && context.is_usable(**owner));
         return any.map(|owner| (SmallVec::from_slice(&[*owner]), false));

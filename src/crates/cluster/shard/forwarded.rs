@@ -47,7 +47,9 @@ impl Parts {
         header: &Header,
         put: &ForwardPut<'_>,
     ) {
-        let (origin, partition, quorum) = (origin(from, header), header.partition, context.current_quorum(put.quorum));
+        let origin = origin(from, header);
+        let partition = header.partition;
+        let quorum = context.current_quorum(put.quorum);
         // A duplicate gets no second reply: the two replies might differ.
         if !self.once.is_new(header.session, put.number) && !mutated(Mutation::ForwardExecutedTwice) {
             context.common.counters.forwards_dropped += 1;
@@ -99,13 +101,16 @@ impl Parts {
         deadline_ms: u64,
         (claims, is_last_resort): (bool, bool),
     ) {
-        let (origin, partition) = (command.origin, command.key.partition);
+        let origin = command.origin;
+        let partition = command.key.partition;
         let Some(deadline_us) = self.deadline_us(context, (origin, partition), deadline_ms) else { return };
-        (command.deadline_us, command.quorum) = (deadline_us, context.current_quorum(command.quorum));
+        command.deadline_us = deadline_us;
+        command.quorum = context.current_quorum(command.quorum);
         if claims {
             return self.requests.on_prepare(context, &command, is_last_resort, Some(header.fingerprint));
         }
-        let (GetCommand { own_last, quorum, .. }, timeout_us) = (command, deadline_us - context.now.steady_us);
+        let GetCommand { own_last, quorum, .. } = command;
+        let timeout_us = deadline_us - context.now.steady_us;
         let reader = Reader { from, header: *header, kind: ReadKind::Forwarded { own_last, quorum, timeout_us } };
         if large_reads::try_queue(context, reader, &command.key) {
             return self.begin_large_reads(context);
@@ -135,7 +140,8 @@ impl Parts {
 
     pub(super) fn begin_large_reads(&mut self, context: &mut EventContext<'_>) {
         while let Some(read) = large_reads::admit(context) {
-            let (reader, key) = (&read.reader, read.key());
+            let reader = &read.reader;
+            let key = read.key();
             match reader.kind {
                 ReadKind::Fetch => self.replica.on_object_read(context, reader.from, &reader.header, &key),
                 ReadKind::Forwarded { own_last, quorum, timeout_us } => {
@@ -155,7 +161,8 @@ impl Parts {
     }
 
     fn begin_read(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) {
-        let (origin, partition) = (command.origin, command.key.partition);
+        let origin = command.origin;
+        let partition = command.key.partition;
         if !self.requests.has_room(context, 0) {
             context.answer_failed((origin, partition), Failure::Busy);
         } else if !is_owner(context, partition) {

@@ -95,7 +95,8 @@ impl Parts {
             // A hint watermark lifts the clock of the dots to the node's time, for good. The sender asks again.
             Message::LowRead if context.common.awaits_clocks => {}
             Message::LowRead => {
-                let (low, keepers) = (context.store.low(), mark_of(context.routes));
+                let low = context.store.low();
+                let keepers = mark_of(context.routes);
                 context.reply(from, &header, &Message::LowReply { low, keepers });
             }
             Message::ClockRead => {

@@ -37,8 +37,10 @@ impl Shard {
 impl Parts {
     /// Pings the silent peers that requests wait for, and lets requests react to the suspects.
     pub(super) fn watch_peers(&mut self, context: &mut EventContext<'_>) {
-        let (routes, now_us) = (context.routes, context.now.steady_us);
-        let (suspicion, latencies) = (&mut context.common.suspicion, &context.common.latencies);
+        let routes = context.routes;
+        let now_us = context.now.steady_us;
+        let suspicion = &mut context.common.suspicion;
+        let latencies = &context.common.latencies;
         let last_tick_us = suspicion.ticked_us;
         suspicion.advance(now_us, |node| routes.is_up(node) && routes.supports(Feature::PurgeTimes));
         let mut overdue = Vec::new();
@@ -145,9 +147,10 @@ impl EventContext<'_> {
     /// Sends the latency probes that are due. Their replies also carry the peers' clocks.
     pub(super) fn probe_peers(&mut self) {
         // Any partition of this core serves to address a core on the peer.
-        let Some(partition) = self.store.partition_from(0).filter(|_| self.routes.supports(Feature::PurgeTimes)) else {
+        let Some(partition) = self.store.partition_from(0) else { return };
+        if !self.routes.supports(Feature::PurgeTimes) {
             return;
-        };
+        }
         let common = &mut *self.common;
         for node in common.latencies.on_tick(common.node, self.routes, self.now.steady_us, &common.limits) {
             self.send_probe(node, partition);

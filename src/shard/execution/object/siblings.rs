@@ -82,7 +82,10 @@ impl<'a> ReadObject<'a> {
     /// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority.
     fn shows_plain_value(&self) -> bool {
         let plain = self.shown.filter(|shown| shown.dot.actor != Actor::CLAIMS && shown.value_dot.is_none());
-        let Some(plain) = plain.filter(|_| !self.is_folded()) else { return false };
+        let Some(plain) = plain else { return false };
+        if self.is_folded() {
+            return false;
+        }
         // A later delete may be in doubt, and hide a newer value.
         self.siblings().all(|other| other.is_live(self.now_ms) || other.dot.clock < plain.dot.clock)
     }

@@ -36,11 +36,10 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
         || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
     let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
     // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
-    match round.mode == CommitMode::Paxos {
-        true => must_clean || round.doubt.is_some() || object.is_folded(),
-        false => {
-            must_clean && object.collection_type().is_none() && object.merging_map().is_none() && !object.is_folded()
-        }
+    if round.mode == CommitMode::Paxos {
+        must_clean || round.doubt.is_some() || object.is_folded()
+    } else {
+        must_clean && object.collection_type().is_none() && object.merging_map().is_none() && !object.is_folded()
     }
 }
 
@@ -155,13 +154,16 @@ impl<D: Disk> Execution<D> {
         write_set: &mut WriteSet,
         additions: Option<or_map::Edits>,
     ) {
-        if let Some(edits) = additions.as_ref().filter(|_| round.mode == CommitMode::Paxos) {
+        if let Some(edits) = additions.as_ref()
+            && round.mode == CommitMode::Paxos
+        {
             self.add_versions(core, round, object, write_set, edits);
         }
         if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].job, Job::Lock(_)) {
             copy_for_receipt(write_set, object);
         }
-        let (target, change) = (round.tasks[0].target(), &mut write_set.change);
+        let target = round.tasks[0].target();
+        let change = &mut write_set.change;
         if round.has_applied {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
             if let Change::Set { value: NewValue::Collection(stored), .. } = change {

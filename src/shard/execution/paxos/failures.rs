@@ -65,7 +65,8 @@ impl<D: Disk> Execution<D> {
         if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
             return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }
-        let (hash, first) = (round.hash, &round.tasks[0]);
+        let hash = round.hash;
+        let first = &round.tasks[0];
         // Its commands have changed nothing, so they can run again.
         let only_replaces_intent = round.intent.is_some()
             && matches!(round.sent, Sent::NoChange)
@@ -157,7 +158,8 @@ impl<D: Disk> Execution<D> {
 
     pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
         let Some(command) = self.tasks.end_task(task) else { return self.on_job_failed(task, refusal_of(failure)) };
-        let (id, to) = (command.queue(), command.to);
+        let id = command.queue();
+        let to = command.to;
         let is_read =
             matches!(task.job, Job::Run(Access::Read)) || unit::only_reads_stream(command.row, &command.arguments());
         match (task.job, failure) {

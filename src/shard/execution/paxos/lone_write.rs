@@ -164,7 +164,8 @@ impl<D: Disk> Execution<D> {
         {
             return None;
         }
-        let (hits, misses) = (core.hits, core.misses);
+        let hits = core.hits;
+        let misses = core.misses;
         core.start_timing();
         let ran = run_handler(core, request, &mut object, 0, reply);
         let Some(change) = ran.ok().filter(|change| is_one_write(core, task, &object, change)) else {

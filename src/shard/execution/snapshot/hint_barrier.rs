@@ -87,7 +87,8 @@ impl HintBarrier {
 impl<D: Disk> Execution<D> {
     /// Whether this core has hints for a node, or for a former replica: those go to all replicas.
     fn may_hand_off_to(&self, core: &Core, node: NodeId) -> bool {
-        let (engine, view) = (self.store.engine(), &core.cluster.view);
+        let engine = self.store.engine();
+        let view = &core.cluster.view;
         engine.hint_targets().any(|(target, count)| {
             let Some(other) = view.active().find(|it| it.node != node && it.node.raw() == target) else { return true };
             let mut may_reroute = count > INSPECTED_HINTS_MAX as u64;

@@ -90,11 +90,13 @@ fn is_outdated<D: Disk>(core: &Core, store: &ReplicaStore<D>, key: &Key<'_>, rea
     let mut stored = Versions::default();
     store.versions(Home::Owned(key.partition), key, &mut stored);
     let mut dots = stored.siblings.iter().map(|version| version.dot);
-    match core.cluster.is_standalone() {
-        _ if mutated(Mutation::WatchWithoutVersion) => false,
+    if mutated(Mutation::WatchWithoutVersion) {
+        false
+    } else if core.cluster.is_standalone() {
         // A delete may leave no tombstone.
-        true => digest_of(dots) != read.digest,
-        false => dots.any(|dot| !read.context.covers(dot)),
+        digest_of(dots) != read.digest
+    } else {
+        dots.any(|dot| !read.context.covers(dot))
     }
 }
 
@@ -305,8 +307,10 @@ impl Reporter {
     }
 
     pub(in crate::shard::execution) fn on_ingested(&mut self, token: StoreToken) {
-        let partition = self.ingesting.remove(&token.0).filter(|_| !self.is_empty());
-        self.ingested.extend(partition);
+        let partition = self.ingesting.remove(&token.0);
+        if !self.is_empty() {
+            self.ingested.extend(partition);
+        }
     }
 
     /// Reports the keys that have expired or exceed the memory. Returns whether more are due.

@@ -65,7 +65,8 @@ fn peer_of(core: &Core, node: NodeId, partition: u16) -> Option<PeerCore> {
 
 /// The cores of other members that share a partition with this one.
 fn all_peers(core: &Core) -> BTreeSet<PeerCore> {
-    let (view, partitions) = (&core.cluster.view, own_partitions(core));
+    let view = &core.cluster.view;
+    let partitions = own_partitions(core);
     let peers_on = |node| {
         let first = peer_of(core, node, partitions.clone().next()?)?;
         let last = peer_of(core, node, partitions.end - 1)?;
@@ -106,8 +107,10 @@ impl Sessions {
     pub(super) fn follow_members(&mut self, core: &Core, opens_all: bool) {
         let peers = all_peers(core);
         self.remote.retain(|peer, session| session.is_trusted || peers.contains(peer));
-        for peer in peers.into_iter().filter(|_| opens_all) {
-            self.open(core, peer);
+        if opens_all {
+            for peer in peers {
+                self.open(core, peer);
+            }
         }
     }
 
@@ -116,9 +119,12 @@ impl Sessions {
         let view = &core.cluster.view;
         let replicas =
             if core.cluster.is_standalone() { std::slice::from_ref(&view.own) } else { view.routes.owners(partition) };
-        let if_trusted = |node: &NodeId| match *node == view.own {
-            true => Some(None),
-            false => peer_of(core, *node, partition).filter(|peer| self.open(core, *peer).is_trusted).map(Some),
+        let if_trusted = |node: &NodeId| {
+            if *node == view.own {
+                Some(None)
+            } else {
+                peer_of(core, *node, partition).filter(|peer| self.open(core, *peer).is_trusted).map(Some)
+            }
         };
         let trusted: SmallVec<_> = replicas.iter().filter_map(if_trusted).collect();
         (2 * trusted.len() > replicas.len() || mutated(Mutation::WatchAtMinority)).then_some(trusted)
@@ -176,9 +182,10 @@ impl Sessions {
     pub(super) fn restart(&mut self, core: &Core, peer: PeerCore) -> Option<FlushScope> {
         let failed = self.remote.remove(&peer)?;
         self.open(core, peer).is_trusted = false;
-        match failed.has_watches {
-            true => Some(FlushScope::AllClients),
-            false => self.has_prefixes.then_some(FlushScope::BroadcastClients),
+        if failed.has_watches {
+            Some(FlushScope::AllClients)
+        } else {
+            self.has_prefixes.then_some(FlushScope::BroadcastClients)
         }
     }
 

@@ -275,7 +275,9 @@ impl Tracker {
             }
         }
         self.broadcasts.send(core);
-        if let Some(scope) = self.due_flush.take().filter(|_| core.node.tracking.clients.get() > 0) {
+        if let Some(scope) = self.due_flush.take()
+            && core.node.tracking.clients.get() > 0
+        {
             core.counts.add(Metric::TrackingFlushes, 1);
             for to in 0..core.map.cores() {
                 core.send_notice(to, TrackingNotice::Flush(scope));

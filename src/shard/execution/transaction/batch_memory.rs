@@ -103,9 +103,12 @@ impl BatchMemory {
 
     pub(super) fn shortage(&self) -> Option<Shortage> {
         let account = self.account();
-        account.is_short.then(|| match account.needed_bytes > self.bytes_max() {
-            true => Shortage::TooLarge,
-            false => Shortage::Temporary(account.needed_bytes << u8::from(account.is_open_ended)),
+        account.is_short.then(|| {
+            if account.needed_bytes > self.bytes_max() {
+                Shortage::TooLarge
+            } else {
+                Shortage::Temporary(account.needed_bytes << u8::from(account.is_open_ended))
+            }
         })
     }
 

@@ -95,7 +95,8 @@ impl Cleanups {
 
     /// Schedules the cleanup of a key that is still locked, so that all its later rounds follow the decision.
     pub(super) fn schedule(&mut self, core: &Core, key: &Key<'_>, waiter: CleanupWaiter) {
-        let (since_us, due_us) = (core.now_us(), core.now_us() + DELAY_US);
+        let since_us = core.now_us();
+        let due_us = core.now_us() + DELAY_US;
         self.timers.push_back((due_us, key.hash));
         if let Some(earlier) =
             self.delayed.insert(key.hash, Delayed { key: OwnedKey::of(key), waiter, since_us, due_us })
@@ -120,7 +121,8 @@ impl Cleanups {
     /// The task of a cleanup, which the caller queues.
     pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
         self.in_flight += 1;
-        let (mut asker, majority) = (ClientOptions::internal(), majority_quorum(core, key.partition).w);
+        let mut asker = ClientOptions::internal();
+        let majority = majority_quorum(core, key.partition).w;
         asker.consistency.set(Count::R, majority);
         asker.consistency.set(Count::W, majority);
         Task::internal(Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) }, Job::Cleanup(waiter))
@@ -199,7 +201,8 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn begin_cleanups(&mut self, core: &Core) {
-        let (cleanups, now_us) = (&mut self.transactions.cleanups, core.now_us());
+        let cleanups = &mut self.transactions.cleanups;
+        let now_us = core.now_us();
         while let Some((due_us, hash)) = cleanups.timers.pop_front_if(|(due_us, _)| *due_us <= now_us) {
             let Some(delayed) = cleanups.delayed.get_mut(&hash).filter(|delayed| delayed.due_us == due_us) else {
                 continue;
@@ -217,9 +220,10 @@ impl<D: Disk> Execution<D> {
             && let Some((key, waiter)) = transactions.cleanups.ready.pop_front()
         {
             let task = transactions.cleanups.task(core, key.borrow(), waiter);
-            match core.cluster.is_standalone() || has_majority(core, task.target()) {
-                true => self.tasks.push(task),
-                false => transactions.on_cleanup_ended(key.borrow().hash, waiter, false),
+            if core.cluster.is_standalone() || has_majority(core, task.target()) {
+                self.tasks.push(task)
+            } else {
+                transactions.on_cleanup_ended(key.borrow().hash, waiter, false)
             }
         }
     }

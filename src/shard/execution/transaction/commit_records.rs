@@ -146,7 +146,8 @@ impl CommitRecords {
 
 /// Whether a round on a partition's commit record is likely to succeed.
 pub(super) fn is_record_available(core: &Core, partition: u16) -> bool {
-    let (view, quorum) = (&core.cluster.view, majority_quorum(core, partition));
+    let view = &core.cluster.view;
+    let quorum = majority_quorum(core, partition);
     let trusted =
         reachable_replicas(core, partition).filter(|node| core.suspects.nodes().all(|suspect| suspect != *node));
     can_prepare(&*view.routes, view.own, partition, quorum) && trusted.count() >= usize::from(quorum.w)
@@ -159,7 +160,9 @@ fn target_of(key: Key<'_>) -> Target<'_> {
 impl<D: Disk> Execution<D> {
     /// The id of a batch that has read versions up to `highest`. It prefers a record whose rounds this node proposes.
     pub(super) fn new_batch_id(&mut self, core: &Core, highest: Clock) -> BatchId {
-        let (records, owned, view) = (&mut self.transactions.records, core.map.owned(core.number), &core.cluster.view);
+        let records = &mut self.transactions.records;
+        let owned = core.map.owned(core.number);
+        let view = &core.cluster.view;
         let partition_at = |at: usize| (owned.start as usize + at % owned.len()) as u16;
         let available =
             (records.preferred..).take(owned.len()).filter(|at| is_record_available(core, partition_at(*at)));
@@ -172,7 +175,9 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn begin_record_rounds(&mut self, core: &Core) {
-        let (records, now_us, mut due) = (&mut self.transactions.records, core.now_us(), Vec::new());
+        let records = &mut self.transactions.records;
+        let now_us = core.now_us();
+        let mut due = Vec::new();
         if !std::mem::take(&mut records.is_due) {
             return;
         }
@@ -208,8 +213,8 @@ impl<D: Disk> Execution<D> {
 
     fn write_record(&mut self, core: &mut Core, partition: u16, claim: ClientToken, object: &[u8]) {
         let name = CommitRecord::name(partition);
-        let (key, horizon) =
-            (self.key(&name, partition), self.engine().eviction_horizon(partition).max(core.cluster.view.dead));
+        let key = self.key(&name, partition);
+        let horizon = self.engine().eviction_horizon(partition).max(core.cluster.view.dead);
         let object = without_evicted(object, horizon);
         let object = ReadObject::new(&object, core.now.unix_ms);
         let stored = object.shown().and_then(|shown| shown.value).map(CommitRecord::decode);
@@ -218,7 +223,8 @@ impl<D: Disk> Execution<D> {
             self.tell(core, Event::Release { claim, hash: key.hash });
             return self.on_record_failed(core, partition, Failure::NotCoordinating);
         }
-        let (mut record, mut context) = (decision::open(stored.flatten(), horizon), object.context());
+        let mut record = decision::open(stored.flatten(), horizon);
+        let mut context = object.context();
         let records = &mut self.transactions.records;
         records.last_clock = records.last_clock.max(record.closed);
         let register = records.of(partition);

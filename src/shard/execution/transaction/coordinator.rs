@@ -357,10 +357,11 @@ impl<D: Disk> Execution<D> {
                     self.split_batch(core, batch, &refusal(RefusalKind::Other, blocking::RESERVED));
                     continue;
                 }
-                match self.transactions.local.try_enter(core) {
-                    true => batch.begin_attempt(core),
+                if self.transactions.local.try_enter(core) {
+                    batch.begin_attempt(core);
+                } else {
                     // The FLUSHALL that has closed the gate may wait for a command that needs this memory.
-                    false => drop(batch.memory.close()),
+                    drop(batch.memory.close());
                 }
             }
             match batch.phase {
@@ -383,19 +384,19 @@ impl<D: Disk> Execution<D> {
             let key = batch.attempt.keys[&hash].clone();
             self.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
         }
-        match batch.attempt.copied_bytes > COPIED_BYTES_MAX {
-            true if has_ended => self.commit_batch(core, batch),
-            true => {
-                self.unlock_all(core, &mut batch, Phase::Committing);
-                self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
-            }
-            false if !batch.attempt.locks.is_complete() => self.transactions.batches.keep(batch),
-            false if batch.memory.shortage().is_none() => self.run_pass(core, batch),
-            false if has_ended => self.commit_batch(core, batch),
-            false => {
-                self.unlock_all(core, &mut batch, Phase::Committing);
-                self.on_shortage(core, batch);
-            }
+        let is_too_large = batch.attempt.copied_bytes > COPIED_BYTES_MAX;
+        if !is_too_large && !batch.attempt.locks.is_complete() {
+            self.transactions.batches.keep(batch);
+        } else if !is_too_large && batch.memory.shortage().is_none() {
+            self.run_pass(core, batch);
+        } else if has_ended {
+            self.commit_batch(core, batch);
+        } else if is_too_large {
+            self.unlock_all(core, &mut batch, Phase::Committing);
+            self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
+        } else {
+            self.unlock_all(core, &mut batch, Phase::Committing);
+            self.on_shortage(core, batch);
         }
     }
 
@@ -426,7 +427,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
-        let (own, asker) = (BatchRef { core: core.number, number: batch.number }, batch.members[0].transaction.asker);
+        let own = BatchRef { core: core.number, number: batch.number };
+        let asker = batch.members[0].transaction.asker;
         let mut lender = self.lender(core, own);
         let mut requests = Vec::new();
         while batch.attempt.copied_bytes <= COPIED_BYTES_MAX
@@ -447,8 +449,10 @@ impl<D: Disk> Execution<D> {
             }
         }
         for key in requests {
-            let (to, clients) = (core.map.core_of(key.borrow().partition), Arc::clone(&batch.clients));
-            let (fails_fast, memory) = (batch.attempt.fails_fast, batch.memory.clone());
+            let to = core.map.core_of(key.borrow().partition);
+            let clients = Arc::clone(&batch.clients);
+            let fails_fast = batch.attempt.fails_fast;
+            let memory = batch.memory.clone();
             let request = LockRequest { batch: own, key, asker, clients, fails_fast, memory };
             self.transactions.mailbox.send(to, Message::Lock(request));
         }
@@ -469,7 +473,10 @@ impl<D: Disk> Execution<D> {
         }
         let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
         let lock = &mut |name: &[u8]| {
-            let key = lender.locate(name).filter(|_| attempt.copied_bytes <= COPIED_BYTES_MAX)?;
+            let key = lender.locate(name)?;
+            if attempt.copied_bytes > COPIED_BYTES_MAX {
+                return None;
+            }
             let grant = lender.try_lock(&key, &batch.memory)?;
             attempt.keys.insert(key.hash, OwnedKey::of(&key));
             Some(attempt.accept(key.hash, grant))
@@ -575,7 +582,8 @@ impl<D: Disk> Execution<D> {
             let noloop_writer =
                 result.writers.first().copied().filter(|first| result.writers.len() == 1 && noloop.contains(first));
             if !result.readers.is_empty() || noloop_writer.is_some() {
-                let (readers, is_written) = (std::mem::take(&mut result.readers), result.usage == KeyUse::Written);
+                let readers = std::mem::take(&mut result.readers);
+                let is_written = result.usage == KeyUse::Written;
                 self.send_to_participant(
                     core,
                     &key,

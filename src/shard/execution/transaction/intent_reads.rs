@@ -137,11 +137,12 @@ impl<D: Disk> Execution<D> {
         let is_valid = |(_, intent): &(_, Intent<'_>)| u32::from(intent.batch().partition()) < core.map.partitions();
         let Some((_, intent)) = Intent::find(object).filter(is_valid) else { return false };
         let key = OwnedKey::of(&Key { bytes: intent.key(), partition: operation.partition, hash: operation.hash });
-        let (asker, since_us) =
-            (ClientOptions { consistency: operation.consistency, ..ClientOptions::internal() }, core.now_us());
+        let asker = ClientOptions { consistency: operation.consistency, ..ClientOptions::internal() };
+        let since_us = core.now_us();
         let read =
             ParkedRead { token, key, asker, mode, object: object.to_vec(), reach, since_us, renewed_us: since_us };
-        let (id, transactions) = (intent.batch(), &mut self.transactions);
+        let id = intent.batch();
+        let transactions = &mut self.transactions;
         transactions.is_active = true;
         match transactions.outcomes.get(id) {
             _ if mode.is_none() && mutated(Mutation::GetShowsBefore) => self.show(core, answers, &read, Image::Before),
@@ -234,7 +235,9 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn tick_intent_reads(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        let (now_us, mut late, mut leases) = (core.now_us(), Vec::new(), Vec::new());
+        let now_us = core.now_us();
+        let mut late = Vec::new();
+        let mut leases = Vec::new();
         for (id, reads) in &mut self.transactions.reads.waiting {
             let is_cut_off = remote_coordinator(core, *id).is_none() && !is_record_available(core, id.partition());
             // Another core of this node may know the outcome, and needs a moment to tell.

@@ -55,7 +55,8 @@ impl<D: Disk> Execution<D> {
         let HeldLock { round, object, reach, read_ms, voting, .. } = &mut *held;
         let object = ReadObject::new(object, *read_ms);
         let folded = Folded::of(&object, *read_ms);
-        let (object, writers) = (object.with(folded.as_ref()), std::mem::take(&mut result.writers));
+        let object = object.with(folded.as_ref());
+        let writers = std::mem::take(&mut result.writers);
         let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
         let after = write_for(round.target(), &object, &change, value_dot);
         if self.has_vanished(core, round, &object, after) {
@@ -65,9 +66,10 @@ impl<D: Disk> Execution<D> {
         if after.is_some() && object.awaits_merge() && !mutated(Mutation::IntentReplacesSiblings) {
             return self.vote(core, held, Vote { failure: Some(Failure::TooManySiblings), ..Vote::default() });
         }
-        let (before, sparing) = match after.is_none() && round.intent.is_some() {
-            true => object.rewrite_of_image(),
-            false => object.rewrite_keeping_siblings(),
+        let (before, sparing) = if after.is_none() && round.intent.is_some() {
+            object.rewrite_of_image()
+        } else {
+            object.rewrite_keeping_siblings()
         };
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context_after_prepare(core));
@@ -148,7 +150,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {
-        let (claim, target) = (round.prepare.take().expect("a lock votes once"), round.target());
+        let claim = round.prepare.take().expect("a lock votes once");
+        let target = round.target();
         let token = self.operations.begin_transaction(core, &target.key, TransactionRequest::Vote(round.hash));
         let put = Put { context: Some(context), ..put_request(core, token, target, write) };
         // A doubt only aborts the batch.
@@ -180,8 +183,8 @@ impl<D: Disk> Execution<D> {
         if let Some(voting) = &mut held.voting {
             voting.dot = Some(dot);
             // The clients may get their replies before this core gets the decision.
-            let (own, target) =
-                (OwnWrite { dot, has_no_siblings: true, absent_from_ms: voting.absent_from_ms }, held.round.target());
+            let own = OwnWrite { dot, has_no_siblings: true, absent_from_ms: voting.absent_from_ms };
+            let target = held.round.target();
             for client in &voting.writers {
                 let target = Target { asker: ClientOptions { client: *client, ..target.asker }, ..target };
                 self.note_own_write(core, target, Written { own, context: effects.bytes(context) });

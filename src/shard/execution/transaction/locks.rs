@@ -119,8 +119,10 @@ pub(super) struct HeldLock {
 
 impl HeldLock {
     fn new(batch: BatchRef, round: Round, grant: &Grant) -> Box<Self> {
-        let (read_ms, lent_tree) = (grant.read_ms, grant.key.source.tree.as_ref().map(|open| open.tree.id()));
-        let (object, reach) = (Vec::new(), Reach::Owners);
+        let read_ms = grant.read_ms;
+        let lent_tree = grant.key.source.tree.as_ref().map(|open| open.tree.id());
+        let object = Vec::new();
+        let reach = Reach::Owners;
         Box::new(Self {
             batch,
             round,
@@ -296,7 +298,8 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn on_lock(&mut self, core: &Core, request: &LockRequest) {
-        let (batch, key) = (request.batch, request.key.borrow());
+        let batch = request.batch;
+        let key = request.key.borrow();
         let writes =
             request.clients.iter().filter_map(|client| Some((self.own_writes.last(*client, key.hash)?.dot, *client)));
         let asker =
@@ -341,7 +344,8 @@ impl<D: Disk> Execution<D> {
         fetched: Option<&Fetched>,
     ) {
         let Job::Lock(batch) = round.tasks[0].job else { unreachable!("the round is a lock") };
-        let (hash, object) = (round.hash, prepared.map(|(object, _)| object));
+        let hash = round.hash;
+        let object = prepared.map(|(object, _)| object);
         let grant = match self.copy_key(core, &round, object, fetched) {
             Ok(Ok(grant)) => grant,
             Ok(Err(refusal)) => {
@@ -358,7 +362,8 @@ impl<D: Disk> Execution<D> {
             held.reach = reach;
             held.renewed_us = core.now_us();
         }
-        let (queue, transactions) = (self.tasks.of(hash), &mut self.transactions);
+        let queue = self.tasks.of(hash);
+        let transactions = &mut self.transactions;
         queue.enter(BatchState::Locked);
         transactions.locks.keep(held);
         transactions
@@ -379,7 +384,9 @@ impl<D: Disk> Execution<D> {
         if object.is_some_and(|object| object.needs_fold()) {
             return Err(Missing::Fold);
         }
-        let (Target { key, policy, .. }, stops, now_ms) = (round.target(), round.tasks[0].stops, core.now.unix_ms);
+        let Target { key, policy, .. } = round.target();
+        let stops = round.tasks[0].stops;
+        let now_ms = core.now.unix_ms;
         let fullness = match round.prepare {
             Some(prepare) => self.replication.fullness_of_round(prepare, key.hash),
             None => self.engine().fullness(),
@@ -443,7 +450,8 @@ impl<D: Disk> Execution<D> {
         }
         let task = &mut held.round.tasks[0];
         core.start_timing();
-        let (prepared, partition) = (self.prepare_fetch(core, task, &mut tree), task.target().key.partition);
+        let prepared = self.prepare_fetch(core, task, &mut tree);
+        let partition = task.target().key.partition;
         task.stops.count_fetch(core);
         self.transactions.locks.keep(held);
         match prepared {
@@ -464,11 +472,13 @@ impl<D: Disk> Execution<D> {
         let held = self.transactions.locks.take(hash);
         let key = held.round.target().key;
         for reader in readers {
-            let version = held.version.as_deref().filter(|_| !is_written).cloned();
+            let version = if is_written { None } else { held.version.as_deref().cloned() };
             self.observers.tracking.on_read(Some(*reader), &key, version);
         }
         // In a cluster the intent and its cleanup are writes of the node.
-        if let Some(client) = noloop_writer.filter(|_| core.cluster.is_standalone()) {
+        if let Some(client) = noloop_writer
+            && core.cluster.is_standalone()
+        {
             self.observers.expect_own_write(core, client, &key);
         }
         self.transactions.locks.keep(held);
@@ -490,7 +500,8 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn renew_locks(&mut self, core: &Core) {
-        let (locks, now_us) = (&mut self.transactions.locks, core.now_us());
+        let locks = &mut self.transactions.locks;
+        let now_us = core.now_us();
         if now_us < locks.next_renewal_us || core.cluster.is_standalone() {
             return;
         }

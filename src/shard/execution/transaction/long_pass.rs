@@ -26,7 +26,8 @@ pub(in crate::shard::execution) struct LongPass {
 
 impl LongPass {
     pub(super) fn new(core: &Core, number: u64, workspace: Box<Workspace>, now_ms: u64) -> Box<Self> {
-        let (node, value_bytes_max) = (Arc::clone(&core.node), core.value_bytes_max());
+        let node = Arc::clone(&core.node);
+        let value_bytes_max = core.value_bytes_max();
         let script_ms_max = core.runtime.script_ms_max;
         Box::new(Self {
             number,

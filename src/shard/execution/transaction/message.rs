@@ -75,9 +75,10 @@ impl Mailbox {
     }
 
     pub(super) fn send(&mut self, to: u16, message: Message) {
-        match to == self.core {
-            true => self.own.push_back(message),
-            false => self.outgoing.push((to, Envelope(AssertUnwindSafe(message)))),
+        if to == self.core {
+            self.own.push_back(message)
+        } else {
+            self.outgoing.push((to, Envelope(AssertUnwindSafe(message))))
         }
     }
 

@@ -102,8 +102,11 @@ impl Scheduler {
 
     /// The next batch, with its resources.
     fn next_batch(&mut self) -> Option<(Vec<Pending>, Vec<u128>)> {
-        let (mut batch, mut skipped, mut reserved) = (Vec::<Pending>::new(), Vec::new(), Resources::default());
-        let (mut keys, mut looks) = (0, 0);
+        let mut batch = Vec::<Pending>::new();
+        let mut skipped = Vec::new();
+        let mut reserved = Resources::default();
+        let mut keys = 0;
+        let mut looks = 0;
         while batch.len() < BATCH_TRANSACTIONS_MAX
             && looks < SKIPPED_MAX
             && let Some(next) = self.waiting.pop_front()

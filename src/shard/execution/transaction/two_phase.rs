@@ -182,7 +182,8 @@ impl<D: Disk> Execution<D> {
                 self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision });
             }
             if decision == Decision::Committed && !votes.intents.is_empty() {
-                let (keys, memory) = (votes.intents.len(), batch.memory.close());
+                let keys = votes.intents.len();
+                let memory = batch.memory.close();
                 self.transactions.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
             }
         }

@@ -51,7 +51,8 @@ impl Header {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let (kind, token) = (reader.u8().ok()?, reader.u64().ok()?);
+        let kind = reader.u8().ok()?;
+        let token = reader.u64().ok()?;
         Some(Self { kind, token, partition: reader.u16().ok()?, from: reader.u64().ok()? })
     }
 }
@@ -105,7 +106,8 @@ impl AnchorLists {
 
     /// Sends the requests that are due. Partitions that cannot be confirmed are added to `unverified`.
     pub(super) fn tick(&mut self, core: &Core, answers: &mut impl Answers, unverified: &mut BTreeSet<u16>) {
-        let (view, now_us) = (&core.cluster.view, core.now_us());
+        let view = &core.cluster.view;
+        let now_us = core.now_us();
         let can_ask = now_us < self.deadline_us && view.routes.supports(Feature::AnchorLists);
         self.partitions.retain(|&partition, comparison| {
             let is_compared = |node: &NodeId| *node == view.own || comparison.cursors.get(node) == Some(&None);
@@ -153,7 +155,9 @@ impl<D: Disk> Execution<D> {
         {
             return self.trees.throttle.on_request(core, u128::from_le_bytes(owner));
         }
-        let (reader, engine, view) = (&mut Reader::new(bytes), self.store.engine(), &core.cluster.view);
+        let reader = &mut Reader::new(bytes);
+        let engine = self.store.engine();
+        let view = &core.cluster.view;
         let is_own = |header: &Header| core.map.owned(core.number).contains(&header.partition.into());
         let Some(header @ Header { partition, .. }) = Header::decode(reader).filter(is_own) else { return };
         match (header.kind, &mut self.trees.verifier.snapshot) {

@@ -114,7 +114,9 @@ impl TreeCache {
         if open.tree.is_dirty() {
             open.roll_back();
         }
-        (open.obstacle, open.checked, open.never_waits) = (Obstacle::default(), None, false);
+        open.obstacle = Obstacle::default();
+        open.checked = None;
+        open.never_waits = false;
         open.unavailable.clear();
         open.stale_copies.clear();
         open.copies.clear();

@@ -143,7 +143,8 @@ impl TreeState {
 
     /// Plans the write-back of a root, if it is this core's turn.
     fn plan_write_back(&mut self, open: &mut OpenTree, writer: Writer, write_back: WriteBack) -> Option<Plan> {
-        let (tree, paging) = (&open.tree, open.paging);
+        let tree = &open.tree;
+        let paging = open.paging;
         let held_bytes = tree.segment_bytes_after(None);
         let appended_bytes = match self.yielding_writes {
             0 => self.appended_bytes + tree.segment_bytes_after(self.newest_segments[0]),
@@ -277,17 +278,21 @@ impl Trees {
         open.root_bytes = stored.len();
         let is_long = tree::has_long_log(&stored);
         let is_draining = is_long && state.is_draining;
-        state.delay_us = match is_long {
-            _ if is_draining => Some(0),
-            _ if open.has_large_root() => Some(IDLE_US),
-            true if has_later_writer => None,
-            true => Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64),
-            false => None,
+        state.delay_us = if is_draining {
+            Some(0)
+        } else if open.has_large_root() {
+            Some(IDLE_US)
+        } else if is_long && !has_later_writer {
+            Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64)
+        } else {
+            None
         };
-        let write_back = match state.yielding_writes > 0 || self.throttle.is_requested(owner.hash) {
-            true => WriteBack::Deferred,
-            false if is_draining => WriteBack::Drain,
-            false => WriteBack::Paced,
+        let write_back = if state.yielding_writes > 0 || self.throttle.is_requested(owner.hash) {
+            WriteBack::Deferred
+        } else if is_draining {
+            WriteBack::Drain
+        } else {
+            WriteBack::Paced
         };
         let pages = state.plan_write_back(open, writer, write_back);
         // An overlong log gets no segment without a write-back. The root then fills up, and its writers wait (rule L5).
@@ -321,7 +326,9 @@ impl Trees {
 impl<D: Disk> Execution<D> {
     /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
     pub(super) fn tick_checkpoints(&mut self, core: &Core) {
-        let (checkpoints, now_us, mut idle) = (&mut self.trees.checkpoints, core.now_us(), Vec::new());
+        let checkpoints = &mut self.trees.checkpoints;
+        let now_us = core.now_us();
+        let mut idle = Vec::new();
         checkpoints.now_us = now_us;
         if now_us < checkpoints.looked_us + IDLE_US / 4 {
             return;

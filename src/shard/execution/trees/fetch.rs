@@ -82,7 +82,8 @@ impl Fetch {
             Err(Missing(pages)) if pages.iter().any(|id| self.open.unavailable.contains_key(id)) => {}
             Err(Missing(pages)) => {
                 self.prefetched.clear();
-                (self.wanted, self.dump) = (pages, Some(dump));
+                self.wanted = pages;
+                self.dump = Some(dump);
             }
         }
         self.dump.is_some()
@@ -191,9 +192,10 @@ impl<D: Disk> Execution<D> {
             return self.transactions.on_tree_fetched(hash, open, None);
         }
         self.tasks.of(hash).tree = Some(open);
-        match self.trees.held_rounds.contains_key(&hash) {
-            true => self.trees.resumed_rounds.push_back(hash),
-            false => self.tasks.retry(hash, Default::default()),
+        if self.trees.held_rounds.contains_key(&hash) {
+            self.trees.resumed_rounds.push_back(hash)
+        } else {
+            self.tasks.retry(hash, Default::default())
         }
     }
 
@@ -226,7 +228,9 @@ impl<D: Disk> Execution<D> {
             // A copy that is too new does no harm: the next round's root then names another version of the page.
             let copy = copies.find(|copy| tree.supply(id, Some(copy)).is_ok());
             let is_kept = fetch.open.never_waits && !id.is_segment();
-            fetch.open.copies.extend(copy.filter(|_| is_kept).map(|copy| (id.number, copy.to_vec())));
+            if is_kept {
+                fetch.open.copies.extend(copy.map(|copy| (id.number, copy.to_vec())));
+            }
             copy.is_some() || is_prefetched
         };
         match readers.more() {

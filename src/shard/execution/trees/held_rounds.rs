@@ -40,7 +40,8 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
         mut open: Box<OpenTree>,
     ) {
-        let (hash, partition) = (round.hash, round.target().key.partition);
+        let hash = round.hash;
+        let partition = round.target().key.partition;
         round.has_fetched_segments = true;
         open.roll_back();
         open.obstacle = Obstacle::default();

@@ -68,7 +68,8 @@ impl UnfinishedReply {
         let step = if *from == End::Front { ranks.start..ranks.start + count } else { ranks.end - count..ranks.end };
         *ranks = if *from == End::Front { step.end..ranks.end } else { ranks.start..step.start };
         let mut elements = self.open.tree.range(step).expect("the command has found all pages loaded");
-        let (before, reply) = (reply.len(), &mut ReplyWriter { out: reply, protocol: self.protocol });
+        let before = reply.len();
+        let reply = &mut ReplyWriter { out: reply, protocol: self.protocol };
         while let Some(element) = if *from == End::Front { elements.next() } else { elements.next_back() } {
             if expired_at_ms.is_none_or(|now_ms| Field::of(element.value).is_live(now_ms)) {
                 write(reply, element).expect("writing a reply never fails");

@@ -43,10 +43,12 @@ fn read_ahead(open: &mut OpenTree, tasks: &[Task]) {
     let count = (pops << tasks[0].stops.fetches.min(16)).min(READ_AHEAD_ELEMENTS_MAX);
     // Every command on a stream needs its groups in front or its header at the back. Only a trim removes from an end.
     let may_trim = tasks[0].command().is_some_and(|it| matches!(it.row.name, "xadd" | "xtrim"));
-    let ends: &[End] = match open.tree.is_stream() {
-        false => &[End::Front, End::Back],
-        true if may_trim => &[End::Front],
-        true => &[],
+    let ends: &[End] = if !open.tree.is_stream() {
+        &[End::Front, End::Back]
+    } else if may_trim {
+        &[End::Front]
+    } else {
+        &[]
     };
     for end in ends {
         let missing = |count| open.tree.range(end.positions(count, open.tree.len())).err().unwrap_or_default();
@@ -69,7 +71,9 @@ impl<D: Disk> TreeSource<'_, D> {
             return;
         }
         let mut obstacle = std::mem::take(&mut open.obstacle);
-        let (hits, began_ns, mut reply) = (core.hits, core.stopwatch_ns(), Vec::new());
+        let hits = core.hits;
+        let began_ns = core.stopwatch_ns();
+        let mut reply = Vec::new();
         for command in tasks[1..].iter().take(COMMANDS_MAX).filter_map(short_command) {
             command.with(|request| drop(run_handler(core, request, self, 0, &mut reply)));
             reply.clear();
@@ -77,7 +81,9 @@ impl<D: Disk> TreeSource<'_, D> {
             self.close_tree();
             self.content().expect("the root has opened before");
             let Obstacle { missing, .. } = std::mem::take(&mut self.tree().expect("it is open").obstacle);
-            obstacle.prefetched.extend(missing.iter().filter(|_| missing.len() <= PAGES_PER_COMMAND_MAX));
+            if missing.len() <= PAGES_PER_COMMAND_MAX {
+                obstacle.prefetched.extend(&missing);
+            }
             if u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > limits::SHARED_CLAIM_RUNS.as_nanos() {
                 break;
             }

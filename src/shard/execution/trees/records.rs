@@ -322,7 +322,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn begin_record(&mut self, core: &mut Core, mut operation: RecordOperation) {
-        let (key, requester) = (operation.key.borrow(), operation.requester);
+        let key = operation.key.borrow();
+        let requester = operation.requester;
         let readers = match &mut operation.action {
             Action::Read(Readers::Memory) => return self.on_record_read(core, &operation, None),
             Action::Read(readers) => {
@@ -359,7 +360,8 @@ impl<D: Disk> Execution<D> {
         if readers == Some(Readers::AllReachable) && matches!(requester, Requester::Verification(..)) {
             quorum.r = quorum.r.max(quorum.n / 2 + 1);
         }
-        let (key, deadline_us) = (owned.borrow(), core.now_us() + core.timeout_us());
+        let key = owned.borrow();
+        let deadline_us = core.now_us() + core.timeout_us();
         self.trees.records.in_flight += 1;
         let client = self.operations.begin_record(core, &key);
         self.operations.keep_record(client, operation);
@@ -376,7 +378,8 @@ impl<D: Disk> Execution<D> {
         update: &mut Update,
         loaded: Option<Vec<u8>>,
     ) -> Result<Option<Commit>, NotWritten> {
-        let (engine, now_ms) = (self.store.engine_mut(), core.now.unix_ms);
+        let engine = self.store.engine_mut();
+        let now_ms = core.now.unix_ms;
         // No other write-back of the tree is in flight, so no page is newer.
         let decision = match update {
             Update::Delete(_) => Decision::Delete,
@@ -436,10 +439,13 @@ impl<D: Disk> Execution<D> {
             self.trees.records.in_flight -= 1;
             return self.trees.records.queue.push_front(operation);
         }
-        let (object, key) = (ReadObject::new(bytes, core.now.unix_ms), operation.key.borrow());
+        let object = ReadObject::new(bytes, core.now.unix_ms);
+        let key = operation.key.borrow();
         let is_deleted = object.latest().is_some() && object.shown().is_none();
-        let (decision, root) = (update.decide(object.shown(), is_deleted), update.root());
-        let (mut context, value) = (object.context(), matches!(decision, Decision::Store).then(|| update.value()));
+        let decision = update.decide(object.shown(), is_deleted);
+        let root = update.root();
+        let mut context = object.context();
+        let value = matches!(decision, Decision::Store).then(|| update.value());
         let write = match (decision, &value) {
             (Decision::Store, Some((value, expires_at_ms))) => {
                 let value_dot = root.birth.filter(|_| !mutated(Mutation::PageWithoutBirth));

@@ -79,7 +79,8 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     /// Goes on with a tree that has edits which are not written yet.
     #[inline]
     pub(in crate::shard::execution) fn resume(&mut self, edited: Option<Box<OpenTree>>) {
-        (self.is_current, self.open) = (edited.is_some(), edited);
+        self.is_current = edited.is_some();
+        self.open = edited;
     }
 
     /// Takes the tree that commands have used, instead of leaving it to the cache.
@@ -107,7 +108,8 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             }
             _ => return None,
         }
-        let (owner, before) = (self.key.key, self.object.and_then(|object| object.shown()?.value));
+        let owner = self.key.key;
+        let before = self.object.and_then(|object| object.shown()?.value);
         let writer = if self.is_copy { Writer::Background } else { Writer::after(core, owner.partition, before) };
         let mut root = self.trees.encode_root(core, owner, self.open.as_deref_mut()?, writer);
         value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
@@ -131,19 +133,25 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     /// Follows the commits of other nodes, if this replica has their segments in memory.
     #[inline]
     pub(in crate::shard::execution) fn load_recent_segments(&mut self) {
-        let Some(OpenTree { tree, .. }) = self.open.as_deref_mut().filter(|_| self.is_current) else { return };
+        let Some(OpenTree { tree, .. }) = self.open.as_deref_mut() else { return };
+        if !self.is_current {
+            return;
+        }
         let segments = tree.missing_segments();
-        for id in segments.iter().filter(|_| segments.len() <= RECENT_SEGMENTS_MAX) {
-            let name = InternalName::Page(tree.id(), id.number).encode();
-            let key = self.key.engine.key(&name, self.key.key.partition);
-            supply_from_memory(self.key.engine, &key, tree, *id);
+        if segments.len() <= RECENT_SEGMENTS_MAX {
+            for id in &segments {
+                let name = InternalName::Page(tree.id(), id.number).encode();
+                let key = self.key.engine.key(&name, self.key.key.partition);
+                supply_from_memory(self.key.engine, &key, tree, *id);
+            }
         }
     }
 
     /// Stops a write that is to drain an idle tree's redo log, unless that is loaded.
     pub(in crate::shard::execution) fn load_log_to_drain(&mut self) -> Result<(), NotLoaded> {
         let Ok(Some(Content::Tree(tree))) = self.content() else { return Ok(()) };
-        let (root, segments) = (tree.root_id(), tree.missing_segments());
+        let root = tree.root_id();
+        let segments = tree.missing_segments();
         if segments.is_empty() || !self.trees.checkpoints.is_idle(root) {
             return Ok(());
         }
@@ -243,7 +251,8 @@ impl<D: Disk> Source for TreeSource<'_, D> {
     #[inline]
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
         if !self.is_current {
-            let (key, object) = (self.key.key, self.object);
+            let key = self.key.key;
+            let object = self.object;
             let stored = self.object.as_mut().map_or_else(|| self.key.bytes(), Source::bytes)?;
             let Some(root) = stored.filter(|stored| value::is_paged(stored)) else {
                 return Ok(stored.map(Content::Stored));
@@ -267,7 +276,7 @@ impl<D: Disk> Source for TreeSource<'_, D> {
 
     #[inline]
     fn tree(&mut self) -> Option<&mut OpenTree> {
-        self.open.as_deref_mut().filter(|_| self.is_current)
+        if self.is_current { self.open.as_deref_mut() } else { None }
     }
 
     fn pagination(&self) -> Option<Pagination> {
@@ -283,7 +292,8 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         self.load_recent_segments();
         let open = self.open.as_mut().expect("only an open tree lacks pages");
         let (now, later) = pages.split_at(pages.len().min(LOADED_AT_ONCE));
-        let (engine, partition) = (&mut *self.key.engine, self.key.key.partition);
+        let engine = &mut *self.key.engine;
+        let partition = self.key.key.partition;
         let bytes_max = open.tree.memory_bytes() + WINDOW_BYTES;
         open.load_pages(now, |OpenTree { tree, copies, .. }, id| {
             let name = InternalName::Page(tree.id(), id.number).encode();

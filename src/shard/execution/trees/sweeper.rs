@@ -167,7 +167,8 @@ impl<D: Disk> Execution<D> {
             if sweeper.cursor.is_none() {
                 sweeper.sweeps.retain(|_, sweep| sweep.cycle == sweeper.cycle || sweep.phase != Phase::Idle);
                 sweeper.long_logs = sweeper.sweeps.values().filter(|sweep| sweep.has_long_log).count();
-                (sweeper.began_us, sweeper.cycle) = (core.now_us(), sweeper.cycle + 1);
+                sweeper.began_us = core.now_us();
+                sweeper.cycle += 1;
             }
             sweeper.cursor = self.store.engine().next_anchor(sweeper.cursor);
             if let Some(id) = sweeper.cursor.filter(|id| is_first_replica(core, id.partition)) {
@@ -196,13 +197,15 @@ impl<D: Disk> Execution<D> {
     }
 
     fn visit(&mut self, core: &Core, id: AnchorId) {
-        let (sweeper, engine) = (&mut self.trees.sweeper, self.store.engine());
+        let sweeper = &mut self.trees.sweeper;
+        let engine = self.store.engine();
         let Some(sweep) = sweeper.sweeps.get_mut(&id) else { return self.learn_anchor(id) };
         sweep.cycle = sweeper.cycle;
         if sweep.phase != Phase::Idle {
             return;
         }
-        let (owner, requester) = (sweep.owner.clone(), Requester::Sweep(id));
+        let owner = sweep.owner.clone();
+        let requester = Requester::Sweep(id);
         if sweep.fences < FENCES {
             let found = engine.describe(&owner.borrow(), core.now.unix_ms);
             let clock = found.filter(|found| !found.needs_record).map(|found| found.clock);
@@ -212,8 +215,9 @@ impl<D: Disk> Execution<D> {
             }
             return;
         }
-        let (tree, is_waiting) = (sweep.tree, sweep.swept_us.filter(|_| !core.cluster.is_standalone()));
-        let (name, phase) = match (is_waiting, sweep.marker) {
+        let tree = sweep.tree;
+        let waits_since_us = if core.cluster.is_standalone() { None } else { sweep.swept_us };
+        let (name, phase) = match (waits_since_us, sweep.marker) {
             (Some(swept_us), None) if core.now_us() < swept_us + GRACE_US => return,
             (Some(_), None) => (InternalName::Page(tree, 0), Phase::Marker),
             (Some(_), Some(marker)) if engine.floor(id.partition) < marker => return,
@@ -255,7 +259,8 @@ impl<D: Disk> Execution<D> {
     fn add_sweep(&mut self, id: AnchorId, record: &RecordRef<'_>) {
         let Some(InternalName::Anchor(tree)) = InternalName::parse(record.key()) else { return };
         let Some(anchor) = record.siblings().find_map(|sibling| Anchor::decode(sibling.value?)) else { return };
-        let (owner, sweeper) = (self.store.engine().key(&anchor.owner, id.partition), &mut self.trees.sweeper);
+        let owner = self.store.engine().key(&anchor.owner, id.partition);
+        let sweeper = &mut self.trees.sweeper;
         sweeper.sweeps.entry(id).or_insert(Sweep {
             tree,
             owner: OwnedKey::of(&owner),
@@ -276,7 +281,8 @@ impl<D: Disk> Execution<D> {
 
     /// Handles the object of an owner or an anchor; `None` if the read has failed.
     pub(super) fn on_sweep_read(&mut self, core: &Core, id: AnchorId, object: Option<&[u8]>) {
-        let (sweeper, now_ms) = (&mut self.trees.sweeper, core.now.unix_ms);
+        let sweeper = &mut self.trees.sweeper;
+        let now_ms = core.now.unix_ms;
         let phase = sweeper.of(id).phase;
         sweeper.enter(id, Phase::Idle);
         let sweep = sweeper.of(id);
@@ -286,7 +292,8 @@ impl<D: Disk> Execution<D> {
             let Some((shown, anchor)) = shown.and_then(|it| Some((it, Anchor::decode(it.value?)?))) else { return };
             if std::mem::replace(&mut sweep.anchor, shown.dot.clock) != shown.dot.clock {
                 // A late checkpoint has renewed the anchor, and may write pages after the marker.
-                (sweep.marker, sweep.swept_us) = (None, None);
+                sweep.marker = None;
+                sweep.swept_us = None;
             }
             let is_last = sweep.marker.is_some() || core.cluster.is_standalone() && sweep.swept_us.is_some();
             sweep.has_failed = false;
@@ -296,7 +303,9 @@ impl<D: Disk> Execution<D> {
         let long_root = shown.and_then(|shown| shown.value).filter(|stored| tree::has_long_log(stored));
         let long_root = long_root.and_then(RootId::of).filter(|root| root.tree == sweep.tree);
         sweep.has_long_log = long_root.is_some();
-        if let Some(root) = long_root.filter(|_| !ReadObject::new(object, now_ms).has_hidden_values()) {
+        if let Some(root) = long_root
+            && !ReadObject::new(object, now_ms).has_hidden_values()
+        {
             self.trees.checkpoints.note_long_log(&sweep.owner.borrow(), root, DRAIN_US);
         }
         // No round removes a root that another sibling hides on a standalone node.
@@ -314,7 +323,8 @@ impl<D: Disk> Execution<D> {
             return;
         }
         sweep.seen = None;
-        let (owner, tree) = (sweep.owner.clone(), sweep.tree);
+        let owner = sweep.owner.clone();
+        let tree = sweep.tree;
         if core.cluster.is_standalone() && self.transactions.holds_tree(owner.hash, tree) {
             sweep.fences = 0;
         } else if core.cluster.is_standalone() {
@@ -382,7 +392,8 @@ impl<D: Disk> Execution<D> {
             self.trees.sweeper.enter(id, Phase::DeleteAnchor);
             return self.delete_for_sweep(id, &InternalName::Anchor(tree).encode(), anchor);
         }
-        let (end, mut deletes) = (ceiling.min(next + LOOKS_PER_STEP), 0);
+        let end = ceiling.min(next + LOOKS_PER_STEP);
+        let mut deletes = 0;
         while next < end && deletes < DELETES_PER_STEP {
             let name = InternalName::Page(tree, next).encode();
             let key: Key<'_> = self.engine().key(&name, id.partition);

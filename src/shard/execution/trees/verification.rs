@@ -351,7 +351,10 @@ impl<D: Disk> Execution<D> {
     }
 
     fn add_verified(&mut self, job: &mut Verification, key: &Key<'_>, object: &[u8]) {
-        let Some(object) = view_of(object).filter(|_| job.purpose == Purpose::Snapshot) else { return };
+        let Some(object) = view_of(object) else { return };
+        if job.purpose != Purpose::Snapshot {
+            return;
+        }
         match self.store.engine_mut().add_to_snapshot(key, &object) {
             Some(is_added) => job.has_added |= is_added,
             // No later pass would add it either.
@@ -361,7 +364,8 @@ impl<D: Disk> Execution<D> {
 
     /// Ends the last pass.
     fn add_owner(&mut self, job: &mut Verification) -> Option<Verdict> {
-        let (owner, object) = (job.owner(), std::mem::take(&mut job.object));
+        let owner = job.owner();
+        let object = std::mem::take(&mut job.object);
         if !mutated(Mutation::SnapshotLacksRoot) {
             self.add_verified(job, &owner.borrow(), &object);
         }

@@ -186,7 +186,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn next_verification(&mut self, core: &Core) -> Option<Verification> {
-        let (Verifier { snapshot, audit, paused, .. }, engine) = (&mut self.trees.verifier, self.store.engine());
+        let Verifier { snapshot, audit, paused, .. } = &mut self.trees.verifier;
+        let engine = self.store.engine();
         let next = |scan: Option<&mut AnchorScan>, purpose| {
             let scan = scan.filter(|scan| !scan.has_ended)?;
             scan.last = engine.next_anchor(scan.last);

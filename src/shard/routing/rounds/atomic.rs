@@ -211,7 +211,8 @@ impl<D: Disk> Dispatch<'_, D> {
             self.core.count_call(table::unit(), &[b"EXEC"], &ending.reply);
             return Next::End(ending);
         }
-        let (statement, mut ending) = (&transaction.statements[0], ending_of(&transaction, outcome));
+        let statement = &transaction.statements[0];
+        let mut ending = ending_of(&transaction, outcome);
         self.core.count_call(statement.row, &statement.args.arguments(), &ending.reply);
         if let Purpose::Trace(origin) = purpose {
             ending.reply = trace::of_transaction(self.core, &transaction, origin, &timeline, ending.reply);

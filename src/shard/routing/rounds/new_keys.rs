@@ -58,7 +58,8 @@ fn unit(command: &[u8], name: &[u8], rest: Args<'_>) -> Unit {
 impl<D: Disk> Dispatch<'_, D> {
     /// MSETNX.
     pub(super) fn set_new_keys(&mut self, row: &'static Row, args: Args<'_>) {
-        let (database, keys) = (self.requester.client.database, args.len() / 2);
+        let database = self.requester.client.database;
+        let keys = args.len() / 2;
         if let Err(text) = check_keys(database, row, args) {
             return self.refuse(&text);
         }

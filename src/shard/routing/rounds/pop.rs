@@ -215,7 +215,8 @@ impl Pop {
 
     /// The statement that follows a successful probe.
     fn statement(&self, index: usize) -> Statement {
-        let (row, database) = (self.row, Database::split(&self.names[index]).0);
+        let row = self.row;
+        let database = Database::split(&self.names[index]).0;
         if matches!(self.atomicity, Atomicity::Move | Atomicity::Streams) {
             return Statement { row, database, args: self.command.clone(), script: None };
         }
@@ -264,7 +265,10 @@ impl Routing {
     pub(in crate::shard) fn wake(&mut self, client: u64, name: &[u8]) {
         self.resume_pop(client, |pop| {
             let found = pop.by_name.binary_search_by(|index| pop.names[*index][..].cmp(name));
-            let Some(index) = found.ok().map(|at| pop.by_name[at]).filter(|_| !pop.has_expired) else { return };
+            let Some(index) = found.ok().map(|at| pop.by_name[at]) else { return };
+            if pop.has_expired {
+                return;
+            }
             if !mutated(Mutation::WokenPopSkipsKeys) {
                 pop.untried.push_prefix(index + 1);
             }
@@ -302,7 +306,8 @@ impl Routing {
 
 impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) {
-        let (database, mut seen) = (self.requester.client.database, BTreeSet::new());
+        let database = self.requester.client.database;
+        let mut seen = BTreeSet::new();
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
         let mut names: Vec<_> = keys.map(|key| database.name(key)).collect();
         let mode = self.transaction_mode();
@@ -415,7 +420,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(next) = self.continue_attempt(number, replies) {
             return next;
         }
-        let (pop, mut null) = (self.routing.pop(number), Vec::new());
+        let pop = self.routing.pop(number);
+        let mut null = Vec::new();
         writer::null_array(&mut null, self.requester.client.protocol);
         // Like Redis, a pop tries all its keys once also for a client that has closed its side of the connection.
         let is_abandoned = self.core.node.abandoned_pops.contains(self.requester.client.id);
@@ -442,16 +448,20 @@ impl<D: Disk> Dispatch<'_, D> {
                 }
                 return Next::Round(vec![pop.attempt(index, reason)]);
             };
-            let (row, command, mut reply) = (pop.row, OwnedArgs::of(&checked()), Vec::new());
+            let row = pop.row;
+            let command = OwnedArgs::of(&checked());
+            let mut reply = Vec::new();
             writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
             return self.end_pop(number, &reply);
         }
-        let Some(deadline_us) = pop.deadline_us.filter(|_| !pop.has_expired) else {
+        let Some(deadline_us) = pop.deadline_us else { return self.end_pop(number, &null) };
+        if pop.has_expired {
             return self.end_pop(number, &null);
-        };
+        }
         pop.is_busy = false;
         if !std::mem::replace(&mut pop.is_blocked, true) {
-            let (keys, client) = (0..pop.names.len(), &mut self.requester.client);
+            let keys = 0..pop.names.len();
+            let client = &mut self.requester.client;
             client.is_blocked = true;
             self.routing.blocked.by_id.insert(client.id, number);
             self.routing.blocked.deadlines.insert((deadline_us, client.id));
@@ -475,8 +485,11 @@ impl<D: Disk> Dispatch<'_, D> {
         self.core.node.abandoned_pops.remove(self.requester.client.id);
         let pop = self.routing.pop(number);
         self.core.count_call(pop.row, &pop.command.arguments(), reply);
-        if let Some(deadline_us) = pop.deadline_us.filter(|_| pop.is_blocked) {
-            let (keys, client) = (0..pop.names.len(), &mut self.requester.client);
+        if let Some(deadline_us) = pop.deadline_us
+            && pop.is_blocked
+        {
+            let keys = 0..pop.names.len();
+            let client = &mut self.requester.client;
             client.is_blocked = false;
             self.routing.blocked.by_id.remove(&client.id);
             self.routing.blocked.deadlines.remove(&(deadline_us, client.id));

@@ -26,7 +26,8 @@ use crate::shard::routing::traces::TraceOrigin;
 
 impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn trace(&mut self, row: &'static Row, args: Args<'_>) {
-        let (command, database) = (&args[1..], self.requester.client.database);
+        let command = &args[1..];
+        let database = self.requester.client.database;
         let atomic = trace::row_of(command).filter(|row| matches!(self.path_of(row, command), Path::Atomic(_)));
         let traced = match atomic.map_or_else(|| trace::traced_row(command), Ok) {
             Ok(_) if self.requester.client.transaction.is_some() => {
@@ -41,7 +42,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Err(text) = check_keys(database, traced, command) {
             return self.refuse(&text);
         }
-        let (arrived_us, dispatched_us) = (self.requester.replies.arrived_ns / 1000, self.core.precise_ns() / 1000);
+        let arrived_us = self.requester.replies.arrived_ns / 1000;
+        let dispatched_us = self.core.precise_ns() / 1000;
         let origin = TraceOrigin { core: self.core.number, arrived_us, dispatched_us };
         if atomic.is_some() {
             if self.admit_transaction(traced) {
@@ -56,7 +58,8 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let at = traced.key_argument().expect("a traced command has a key");
         let partition = slot::partition(slot::of_key(command[at]), self.core.map.partitions());
-        let (origin, name) = (serde_json::to_vec(&origin).expect("three numbers"), database.name(command[at]));
+        let origin = serde_json::to_vec(&origin).expect("three numbers");
+        let name = database.name(command[at]);
         let part = [&[args[0], &origin], &command[..at], &[&name], &command[at + 1..]].concat();
         let to = (ReplyTo::Rounds { number: self.add_job(Job::Trace, true) }, self.requester.client.protocol);
         self.requester.replies.exempt_last_from_timing();
@@ -77,21 +80,26 @@ pub(super) fn of_transaction(
     timeline: &Timeline,
     reply: Vec<u8>,
 ) -> Vec<u8> {
-    let (coordinator, ended_us) = (coordinator_of(core, transaction), core.precise_ns() / 1000);
+    let coordinator = coordinator_of(core, transaction);
+    let ended_us = core.precise_ns() / 1000;
     let waits = [
         ("queue", "behind earlier commands", origin.core, origin.arrived_us),
         ("core", "to the coordinator", coordinator, origin.dispatched_us),
     ];
     let phases = timeline.iter().map(|(phase, at_ns)| (*phase, "transaction", coordinator, at_ns / 1000));
-    let (mut spans, mut end_us) = (Vec::new(), ended_us);
+    let mut spans = Vec::new();
+    let mut end_us = ended_us;
     for (step, detail, core, start_us) in waits.into_iter().chain(phases).rev() {
         let start_us = start_us.max(origin.arrived_us).min(end_us);
-        let (step, detail, duration_us) = (step.to_owned(), detail.to_owned(), Some(end_us - start_us));
+        let step = step.to_owned();
+        let detail = detail.to_owned();
+        let duration_us = Some(end_us - start_us);
         spans.push(Span { operation: Operation::Wait, step, detail, core, start_us, duration_us });
         end_us = start_us;
     }
     spans.reverse();
-    let (survey, mut out) = (Survey::new(Arc::clone(&core.cluster.view), transaction.protocol, None), Vec::new());
+    let survey = Survey::new(Arc::clone(&core.cluster.view), transaction.protocol, None);
+    let mut out = Vec::new();
     trace::write(&survey, &Traced { reply, arrived_us: origin.arrived_us, ended_us }, &spans, &mut out);
     out
 }

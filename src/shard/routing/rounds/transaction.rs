@@ -68,7 +68,8 @@ pub(super) struct Exec {
 impl Exec {
     /// The reply after the commit.
     pub(super) fn end(self, replies: Vec<Vec<u8>>, mut messages: Vec<(usize, OwnedArgs)>) -> Ending {
-        let (mut ending, mut keyless_before) = (Ending::default(), Vec::with_capacity(replies.len()));
+        let mut ending = Ending::default();
+        let mut keyless_before = Vec::with_capacity(replies.len());
         writer::array_header(&mut ending.reply, self.commands.len());
         let mut replies = replies.into_iter();
         for command in self.commands {
@@ -90,7 +91,8 @@ impl Exec {
 
     /// Splits it by key. `watched` is ordered by name.
     pub(super) fn plan(self, statements: &[Statement], watched: &[(Vec<u8>, Version)], protocol: Protocol) -> Plan {
-        let (mut units, mut statements) = (Units::default(), statements.iter());
+        let mut units = Units::default();
+        let mut statements = statements.iter();
         let place = |command| match command {
             Queued::Answered(reply) => Source::Known(reply),
             Queued::Keyless(command) => Source::Last(command),
@@ -98,9 +100,10 @@ impl Exec {
                 let Statement { row, database, args: packed, script } = statements.next().expect("it was added");
                 let args = packed.arguments();
                 assert!(splits_by_key(row, &args), "only a transaction runs {}", row.name);
-                match script.is_some() && scripts::key_of(&args) == Ok(None) {
-                    true => Source::Last(packed.clone()),
-                    false => units.add(*database, row, &args),
+                if script.is_some() && scripts::key_of(&args) == Ok(None) {
+                    Source::Last(packed.clone())
+                } else {
+                    units.add(*database, row, &args)
                 }
             }
         };
@@ -198,11 +201,10 @@ impl<D: Disk> Dispatch<'_, D> {
         let Some(transaction) = transactions::open(&mut self.requester.client) else {
             return self.reads_watched(row, args);
         };
-        let room = match transactions::may_queue(row, command, args) {
-            true => {
-                check_listings(transaction, row).and_then(|()| transaction.share.grow(&self.core.transactions, args))
-            }
-            false => Err("ERR Command not allowed inside a transaction".to_owned()),
+        let room = if transactions::may_queue(row, command, args) {
+            check_listings(transaction, row).and_then(|()| transaction.share.grow(&self.core.transactions, args))
+        } else {
+            Err("ERR Command not allowed inside a transaction".to_owned())
         };
         match room {
             Ok(()) => {
@@ -222,7 +224,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if transactions::open(client).is_some() {
             return self.reply(|out| writer::error(out, "ERR WATCH inside MULTI is not allowed"));
         }
-        let (database, transaction) = (client.database, client.transaction.get_or_insert_default());
+        let database = client.database;
+        let transaction = client.transaction.get_or_insert_default();
         let mut units = Units::default();
         let taken = check_keys(database, row, args).and_then(|()| {
             let mut names =
@@ -273,15 +276,16 @@ impl<D: Disk> Dispatch<'_, D> {
         let Some(transaction) = client.transaction.take_if(|transaction| transaction.queued.is_some()) else {
             return self.refuse("ERR EXEC without MULTI");
         };
-        let (transactions::Transaction { queued, is_aborted, watched, is_outdated, share }, protocol) =
-            (*transaction, client.protocol);
+        let transactions::Transaction { queued, is_aborted, watched, is_outdated, share } = *transaction;
+        let protocol = client.protocol;
         if is_aborted {
             return self.refuse("EXECABORT Transaction discarded because of previous errors.");
         }
         if is_outdated {
             return self.reply(|out| writer::null_array(out, protocol));
         }
-        let (mut statements, mut database) = (Vec::new(), client.database);
+        let mut statements = Vec::new();
+        let mut database = client.database;
         let mut listed = std::mem::take(&mut self.requester.replies.captured).replies.into_iter();
         let check = |(row, command)| match is_on_all_keys(row).then(|| listed.next()).flatten() {
             Some(reply) => Ok(Queued::Answered(reply)),
@@ -305,11 +309,13 @@ impl<D: Disk> Dispatch<'_, D> {
         row: &'static Row,
         packed: OwnedArgs,
     ) -> Result<Queued, String> {
-        let (command, args) = (row.command().expect("refused rows are not queued"), packed.arguments());
+        let command = row.command().expect("refused rows are not queued");
+        let args = packed.arguments();
         if let Some(reply) = self.denial_at_exec(row, &args) {
             return Ok(Queued::Answered(reply));
         }
-        let (mut reply, mut script) = (Vec::new(), None);
+        let mut reply = Vec::new();
+        let mut script = None;
         match row.route {
             Route::SeveralKeys if let Err(text) = row.keys_in(&args) => writer::error(&mut reply, &text),
             // A later command may name the script by its digest.

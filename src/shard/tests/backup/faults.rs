@@ -148,9 +148,10 @@ fn a_restore_goes_past_any_damaged_object_and_the_next_run_repairs_it() {
         let newest = Manifest::read(&scene.backups.store, *scene.history.keys().last().unwrap()).unwrap();
         for (name, is_deleted) in before.objects.keys().flat_map(|name| [(name, false), (name, true)]) {
             *scene.state() = before.clone();
-            match is_deleted {
-                true => drop(scene.state().objects.remove(name)),
-                false => scene.state().objects.get_mut(name).unwrap()[3] ^= 1,
+            if is_deleted {
+                drop(scene.state().objects.remove(name))
+            } else {
+                scene.state().objects.get_mut(name).unwrap()[3] ^= 1
             }
             let (mut salvage, mut found) = (Salvage::new(&scene.backups.store, &newest), Keys::new());
             let mut check = |key, older: Option<RunId>| {

@@ -43,18 +43,16 @@ impl Answers {
             ExchangeMessage::RootRead { cut, root, floor } => {
                 let bits = context.common.limits.exchange_epoch_bits;
                 let is_equal = is_equal(context, (asked.partition, from), (cut, root), floor);
-                let (asked_cut, cut) = (cut, cut_in_use(cut));
+                let asked_cut = cut;
+                let cut = cut_in_use(cut);
                 let leaf_bits = context.store.leaf_bits_at(asked.partition, cut) as u8;
-                let answer = match is_equal {
-                    true => {
-                        let now_ms = context.now.unix_ms;
-                        context.note_pair((asked.partition, from), |fact| fact.note_equal(asked_cut, bits, now_ms));
-                        ExchangeMessage::Equal
-                    }
-                    false => {
-                        let is_level = floor > Clock::ZERO && floor == context.store.floor(asked.partition);
-                        ExchangeMessage::Differs { leaf_bits, is_level }
-                    }
+                let answer = if is_equal {
+                    let now_ms = context.now.unix_ms;
+                    context.note_pair((asked.partition, from), |fact| fact.note_equal(asked_cut, bits, now_ms));
+                    ExchangeMessage::Equal
+                } else {
+                    let is_level = floor > Clock::ZERO && floor == context.store.floor(asked.partition);
+                    ExchangeMessage::Differs { leaf_bits, is_level }
                 };
                 context.reply(from, asked, &Message::Exchange(answer));
                 (1, 0)
@@ -98,7 +96,9 @@ impl Answers {
     ) -> usize {
         let bytes = &mut self.bytes;
         bytes.clear();
-        let (mut count, mut last, mut cut_off) = (0, None, None);
+        let mut count = 0;
+        let mut last = None;
+        let mut cut_off = None;
         let max = context.common.limits.exchange_keys_per_message;
         let next = context.store.visit_versions(asked.partition, first..=to, max, &mut |hash, versions| {
             let high = (hash >> 64) as u64;

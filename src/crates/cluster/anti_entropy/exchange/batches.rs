@@ -97,7 +97,9 @@ impl Batches {
             let Some(handle) = self.reads.reserve() else { return };
             let asker = self.waiting.pop_front().expect("one waits");
             *self.reads.get(handle).expect("just allocated") = Some(asker);
-            let (token, partition, from) = (handle.token(0), asker.asked.partition, asker.from);
+            let token = handle.token(0);
+            let partition = asker.asked.partition;
+            let from = asker.from;
             context.effects.push(Effect::ReadRecords { token, partition, from });
         }
     }
@@ -190,7 +192,8 @@ impl Taking {
         let handle = self.batches.reserve()?;
         *self.batches.get(handle).expect("just allocated") = (partition, bytes);
         // The last batch of a partition is short, so the estimate decays slowly.
-        (self.bytes, self.expected) = (self.bytes + bytes, bytes.max(self.expected - self.expected / 8));
+        self.bytes += bytes;
+        self.expected = bytes.max(self.expected - self.expected / 8);
         Some(handle.token(0))
     }
 

@@ -96,7 +96,8 @@ impl CatchUp {
 
 /// Whether the local disk has all versions that the peer listed for a key.
 fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -> bool {
-    let (high, floor) = ((hash >> 64) as u64, store.settled_to(partition));
+    let high = (hash >> 64) as u64;
+    let floor = store.settled_to(partition);
     let mut has = None;
     store.visit_versions(partition, high..=high, 1, &mut |own_hash, own| {
         if own_hash == hash {
@@ -170,7 +171,9 @@ impl Exchanges {
                 && takes_batches(context, task.partition);
             one.step = if asks_for_batches { CatchUpStep::Batches(0) } else { CatchUpStep::Taking };
             one.walk.start((task.partition, task.peer), NO_CUT, false);
-            (one.is_same, one.awaits, one.tries) = (true, false, 0);
+            one.is_same = true;
+            one.awaits = false;
+            one.tries = 0;
             one.asked_us = context.now.steady_us;
             one.missing.clear();
             context.common.counters.errands += 1;
@@ -181,7 +184,8 @@ impl Exchanges {
     /// Whether another batch may be requested from `peer`.
     fn has_room_for_batch(&self, context: &EventContext<'_>, peer: NodeId) -> bool {
         let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, CatchUpStep::Batches(_)));
-        let (mut asked, mut asked_of_peer) = (0, 0);
+        let mut asked = 0;
+        let mut asked_of_peer = 0;
         for task in asks.filter_map(|one| one.task) {
             asked += 1;
             asked_of_peer += usize::from(task.peer == peer);
@@ -238,7 +242,8 @@ impl Exchanges {
         let before = one.missing.len();
         one.note_arrived(&*context.store, partition);
         if one.missing.len() < before {
-            (one.asked_us, one.tries) = (context.now.steady_us, 0);
+            one.asked_us = context.now.steady_us;
+            one.tries = 0;
         }
         if one.awaits {
             return;
@@ -379,7 +384,9 @@ impl Exchanges {
     fn end_batches(&mut self, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let CatchUpStep::Batches(_) = one.step else { return false };
-        (one.step, one.awaits, one.tries) = (CatchUpStep::Taking, false, 0);
+        one.step = CatchUpStep::Taking;
+        one.awaits = false;
+        one.tries = 0;
         self.task_timers.clear(handle.slot());
         true
     }
@@ -393,7 +400,8 @@ impl Exchanges {
         }
         let is_of = |one: &CatchUp| one.task.is_some_and(|task| task.partition == partition);
         for slot in 0..self.catch_ups.slots() {
-            if let Some(handle) = self.catch_ups.at(slot).filter(|_| !is_taken)
+            if let Some(handle) = self.catch_ups.at(slot)
+                && !is_taken
                 && self.catch_ups.get(handle).is_some_and(|one| is_of(one))
             {
                 self.end_batches(handle);
@@ -452,7 +460,8 @@ impl Exchanges {
 
     fn end_catch_up(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
-        let (task, is_same) = (one.task.take().expect("it has a task"), one.is_same);
+        let task = one.task.take().expect("it has a task");
+        let is_same = one.is_same;
         self.release_catch_up(handle);
         context.with_rebalancer(|rebalancer, context| rebalancer.on_caught_up(context, task, is_same));
         self.begin_catch_ups(context);

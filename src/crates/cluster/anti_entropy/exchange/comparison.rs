@@ -68,8 +68,14 @@ pub(super) struct Comparison {
 impl Comparison {
     /// Resets the state for a new exchange and keeps the allocations.
     pub(super) fn start(&mut self, (partition, peer): (PartitionId, NodeId), cut: u64, is_dirty: bool) {
-        (self.peer, self.partition, self.cut, self.is_dirty) = (Some(peer), partition, cut, is_dirty);
-        (self.is_retried, self.differs, self.waits, self.leaf_bits) = (false, false, false, 0);
+        self.peer = Some(peer);
+        self.partition = partition;
+        self.cut = cut;
+        self.is_dirty = is_dirty;
+        self.is_retried = false;
+        self.differs = false;
+        self.waits = false;
+        self.leaf_bits = 0;
         self.is_level = false;
         self.left.clear();
         self.asked.clear();
@@ -79,7 +85,8 @@ impl Comparison {
     /// Starts the descent after the roots differed. `leaf_bits` is the deepest level that both sides have.
     pub(super) fn descend(&mut self, leaf_bits: u32) {
         assert!(leaf_bits <= LEAF_BITS_MAX, "both sides have leaves of this level");
-        (self.leaf_bits, self.differs) = (leaf_bits, true);
+        self.leaf_bits = leaf_bits;
+        self.differs = true;
         self.left.clear();
         self.left.push(Node { bits: 0, number: 0 });
     }
@@ -96,7 +103,8 @@ impl Comparison {
             Next::Sums { parent_bits, bits } => {
                 nodes.clear();
                 write_nodes(self.asked.iter().copied(), nodes);
-                let (parent_bits, bits) = (parent_bits as u8, bits as u8);
+                let parent_bits = parent_bits as u8;
+                let bits = bits as u8;
                 Some(ExchangeMessage::SumsRead { cut: self.cut, parent_bits, bits, nodes: NodeList::written(nodes) })
             }
             Next::Keys(range) => Some(ExchangeMessage::KeysRead { from: *range.start(), to: *range.end() }),
@@ -107,7 +115,8 @@ impl Comparison {
     /// Reads the local sums below the requested nodes; none if the local tree has shrunk meanwhile.
     pub(super) fn read_sums(&self, store: &dyn Store, sums: &mut Vec<u64>) {
         sums.clear();
-        let ((parent_bits, bits), cut) = (self.levels, cut_in_use(self.cut));
+        let (parent_bits, bits) = self.levels;
+        let cut = cut_in_use(self.cut);
         if bits <= store.leaf_bits_at(self.partition, cut) {
             for node in &self.asked {
                 store.sums_at(self.partition, cut, bits, nodes_below(*node, parent_bits, bits), sums);

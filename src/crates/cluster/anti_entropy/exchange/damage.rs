@@ -56,7 +56,8 @@ impl DamageRepair {
             self.hashes.truncate(room);
             room -= self.hashes.len();
             self.repair(context, partition);
-            (self.partition, self.from) = (u32::from(partition) + u32::from(next.is_none()), next.unwrap_or(0));
+            self.partition = u32::from(partition) + u32::from(next.is_none());
+            self.from = next.unwrap_or(0);
             if room == 0 {
                 return;
             }
@@ -92,7 +93,8 @@ impl DamageRepair {
     fn end_pass(&mut self, context: &EventContext<'_>) {
         let found = std::mem::take(&mut self.found);
         let is_stuck = found == std::mem::replace(&mut self.found_before, found);
-        (self.partition, self.from) = (0, 0);
+        self.partition = 0;
+        self.from = 0;
         if found != 0 {
             self.passes += 1;
             self.pause_us = if is_stuck { (2 * self.pause_us).min(PAUSE_US.1) } else { PAUSE_US.0 };

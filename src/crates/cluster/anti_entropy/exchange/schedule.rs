@@ -48,7 +48,9 @@ impl Schedule {
             let limits = &context.common.limits;
             let lag_us = 1000 << (limits.exchange_epoch_bits + 2);
             let first_us = context.now.steady_us + limits.exchange_interval_us.min(lag_us);
-            (self.round_us, self.next_us, self.owners) = (Some(first_us), first_us, (0, 1));
+            self.round_us = Some(first_us);
+            self.next_us = first_us;
+            self.owners = (0, 1);
         }
         for _ in 0..LOOKS_MAX {
             if context.now.steady_us < self.next_us {
@@ -108,8 +110,12 @@ impl Schedule {
         let interval_us = context.common.limits.exchange_interval_us;
         self.spacing_us = interval_us / self.pairs.max(1);
         let next_us = (self.round_us.unwrap_or_default() + interval_us).max(context.now.steady_us);
-        (self.round_us, self.next_us) = (Some(next_us), next_us);
-        (self.partition, self.owners, self.has_more_owners, self.pairs) = (0, (0, 1), false, 0);
+        self.round_us = Some(next_us);
+        self.next_us = next_us;
+        self.partition = 0;
+        self.owners = (0, 1);
+        self.has_more_owners = false;
+        self.pairs = 0;
     }
 }
 

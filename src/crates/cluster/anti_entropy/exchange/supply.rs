@@ -80,7 +80,8 @@ impl Supply {
             let lacking = self.waiting.pop_front().expect("one waits");
             *self.loads.get(handle).expect("just allocated") = Some(lacking);
             self.budget.spend(cost(context, &lacking));
-            let (partition, hash) = (lacking.partition, lacking.hash);
+            let partition = lacking.partition;
+            let hash = lacking.hash;
             context.load(handle.token(0), Home::Owned(partition), &Key { bytes: &[], partition, hash });
         }
     }
@@ -128,9 +129,10 @@ impl Supply {
 /// The budget cost of a small object.
 fn cost(context: &EventContext<'_>, lacking: &Lacking) -> usize {
     let limits = &context.common.limits;
-    match context.is_complete_replica(lacking.partition, lacking.node) {
-        true => (limits.filling_objects_per_second / limits.exchange_objects_per_second) as usize,
-        false => 1,
+    if context.is_complete_replica(lacking.partition, lacking.node) {
+        (limits.filling_objects_per_second / limits.exchange_objects_per_second) as usize
+    } else {
+        1
     }
 }
 

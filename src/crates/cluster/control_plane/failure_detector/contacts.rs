@@ -32,7 +32,8 @@ impl Contacts {
     /// Starts the schedule; the first attempt is due at once.
     pub(super) fn start(&mut self, seeds: Vec<SocketAddr>, now_us: u64) {
         self.seeds = seeds;
-        (self.tries, self.next_us) = (0, Some(now_us));
+        self.tries = 0;
+        self.next_us = Some(now_us);
     }
 
     /// Stops the schedule until the next `start`.
@@ -43,7 +44,8 @@ impl Contacts {
     /// Makes an attempt due at once, unless stopped. Called when no member is live any more.
     pub(super) fn retry(&mut self, now_us: u64) {
         if self.next_us.is_some() {
-            (self.tries, self.next_us) = (0, Some(now_us));
+            self.tries = 0;
+            self.next_us = Some(now_us);
         }
     }
 

@@ -62,7 +62,8 @@ impl FailureDetector {
         let Some((&kind @ QUERY..=VERDICT, mut rest)) = bytes.split_first() else { return false };
         let mut next = || Identity::decode(&mut rest).filter(|identity| !identity.is_anybody());
         let (Some(witness), Some(original), Some(duplicate)) = (next(), next(), next()) else { return false };
-        let (own, parties) = (self.identity(), [witness, original, duplicate]);
+        let own = self.identity();
+        let parties = [witness, original, duplicate];
         // Addresses may have changed hands, so each step checks that it has reached the right process.
         match (kind, self.twin) {
             (_, Some(Twin::Original(_))) => {}

@@ -105,15 +105,18 @@ impl Runtime<Identity> for Recorder<'_> {
                 Notice::Connected
             }
             Notification::Idle => {
-                (around.is_connected, around.was_lonely) = (false, true);
+                around.is_connected = false;
+                around.was_lonely = true;
                 Notice::Alone
             }
             Notification::Defunct => {
-                (around.is_connected, around.is_defunct) = (false, true);
+                around.is_connected = false;
+                around.is_defunct = true;
                 return;
             }
             Notification::Rejoin(own) => {
-                (around.is_connected, around.was_lonely) = (false, true);
+                around.is_connected = false;
+                around.was_lonely = true;
                 around.counts.renewals += 1;
                 around.renewed_until_us = self.now_us + RENEW_EVERY_US;
                 Notice::Renewed { by: self.told_by.unwrap_or(*own) }

@@ -316,7 +316,9 @@ fn read_entry(reader: &mut Reader<'_>, node: NodeId) -> Result<Entry, MapError> 
 }
 
 fn read_flush(reader: &mut Reader<'_>, node: NodeId) -> Result<Flush, MapError> {
-    let (asks, heard, author) = (read_clock(reader, node)?, read_clock(reader, node)?, reader.u64()?);
+    let asks = read_clock(reader, node)?;
+    let heard = read_clock(reader, node)?;
+    let author = reader.u64()?;
     let heard = match (heard, author) {
         (Clock::ZERO, 0) => None,
         (clock, author) => Some(Stamp { clock, author: NodeId::checked(author).ok_or(MapError::Value(node))? }),

@@ -93,7 +93,8 @@ impl Numbered {
 
     /// Reads the fields behind a register's stamp. The first register must be the finalized version.
     pub(super) fn read(&mut self, stamp: Stamp, bytes: &mut CheckedBytes<'_>) -> Option<()> {
-        let (number, value) = (bytes.u8()?, bytes.u64()?);
+        let number = bytes.u8()?;
+        let value = bytes.u64()?;
         let is_valid = match self.0.last_key_value() {
             Some((last, _)) => *last < number && number < SETTINGS_MAX,
             None => {

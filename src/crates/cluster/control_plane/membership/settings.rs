@@ -278,7 +278,8 @@ impl Settings {
             if let (Some((newer, _)), Some((older, _)), true) =
                 (&mut ours.value, older, mutated(Mutation::PolicyMergedByField))
             {
-                (newer.r, newer.w) = (newer.r.or(older.r), newer.w.or(older.w));
+                newer.r = newer.r.or(older.r);
+                newer.w = newer.w.or(older.w);
             }
         }
         while self.keyspaces.len() > REGISTERS_MAX {
@@ -367,12 +368,14 @@ impl Settings {
                 *register = Some(Register { stamp, value });
                 continue;
             }
-            let (database, length) = (Database::new(bytes.u8()?)?, bytes.u8()?);
+            let database = Database::new(bytes.u8()?)?;
+            let length = bytes.u8()?;
             let name = KeyspaceName::new(database, bytes.take(length.into())?)?;
             let value = match kind {
                 KEYSPACE => Some((read_policy(bytes)?, CutOffAfter::DEFAULT)),
                 KEYSPACE_WITH_CUT_OFF => {
-                    let (policy, after) = (read_policy(bytes)?, CutOffAfter::from_ms(bytes.u16()?.into()));
+                    let policy = read_policy(bytes)?;
+                    let after = CutOffAfter::from_ms(bytes.u16()?.into());
                     Some((policy, after.filter(|after| *after != CutOffAfter::DEFAULT)?))
                 }
                 DROPPED_KEYSPACE => None,

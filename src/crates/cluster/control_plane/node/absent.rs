@@ -127,7 +127,8 @@ impl ControlNode {
         if now_us < self.absent.looked_us + LOOK_EVERY_US {
             return;
         }
-        (self.absent.looked_us, self.absent.brake) = (now_us, None);
+        self.absent.looked_us = now_us;
+        self.absent.brake = None;
         self.forget_leavers(now_us, effects);
         if self.holdings.partitions() == 0 || !self.is_introduced() || self.absent.since.is_empty() {
             return;
@@ -207,7 +208,8 @@ impl ControlNode {
 
     /// Records that this node published a member's removal.
     pub(super) fn note_removal(&mut self, node: NodeId) {
-        (self.absent.removing, self.absent.is_automatic) = (Some((node, self.is_silent(node))), false);
+        self.absent.removing = Some((node, self.is_silent(node)));
+        self.absent.is_automatic = false;
     }
 
     /// Whether a removal that this node published should still complete. A member that was absent and responds again

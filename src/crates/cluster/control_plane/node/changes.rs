@@ -210,7 +210,8 @@ impl ControlNode {
         value: u64,
         effects: &mut NodeEffects,
     ) -> Result<(), Refusal> {
-        let (own, version) = (self.own, setting.needed_version(value));
+        let own = self.own;
+        let version = setting.needed_version(value);
         if self.announced.version < version {
             return Err(Refusal::Upgrading(own));
         }
@@ -347,12 +348,14 @@ impl ControlNode {
         if self.announce_us.is_none_or(|due_us| due_us > now_us) {
             return;
         }
-        (self.announce_us, self.next_announce_us) = (None, now_us + self.limits.announce_self_every_us);
+        self.announce_us = None;
+        self.next_announce_us = now_us + self.limits.announce_self_every_us;
         assert!(
             self.announced.incarnation > self.lost_incarnation,
             "a node does not announce an incarnation that it used and lost (rule S1)"
         );
-        let (own, announced) = (self.own, self.announced.clone());
+        let own = self.own;
+        let announced = self.announced.clone();
         let known = self.map.get(own).map_or(0, |entry| entry.incarnation_most());
         if mutated(Mutation::IncarnationChangesRole) && known > 0 && announced.incarnation > known {
             let _ = self.write(now_us, own, effects, |map, clock| map.set_role(own, clock, own, Role::Active));

@@ -116,7 +116,8 @@ impl ControlNode {
         if self.introduction.next_due_us().is_none_or(|due_us| due_us > now_us) {
             return;
         }
-        let (detector, random) = (&self.detector, &mut self.random);
+        let detector = &self.detector;
+        let random = &mut self.random;
         let any = || {
             let members: Vec<NodeId> = detector.members().map(|member| member.node()).collect();
             random.choose(&members).copied()
@@ -193,7 +194,8 @@ impl ControlNode {
     ) {
         let mut nodes = nodes.into_iter().peekable();
         loop {
-            let (map, limits) = (&self.map, &self.limits);
+            let map = &self.map;
+            let limits = &self.limits;
             let entry = |node: NodeId, out: &mut Vec<u8>| map.encode_entry(node, out);
             let bytes = effects.write(|out| write_entries(out, answers_compare, &mut nodes, entry, limits));
             self.send(to, bytes, effects);
@@ -214,7 +216,8 @@ impl ControlNode {
         let mut changed: Vec<NodeId> = Vec::new();
         for (node, bytes) in entries.iter() {
             self.gossip.on_entry(node);
-            let (before, said_at) = (self.placed(node), self.said_at(node));
+            let before = self.placed(node);
+            let said_at = self.said_at(node);
             let merged = match node {
                 NodeId::SETTINGS => Settings::decode(bytes).map(|settings| Ok(self.map.merge_settings(&settings))),
                 _ => Entry::decode(node, bytes).map(|entry| self.map.merge_one(node, &entry)),

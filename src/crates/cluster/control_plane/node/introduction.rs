@@ -65,7 +65,8 @@ impl Introduction {
 
     /// Starts a synchronization at once, with `whom` or else with any member.
     pub(super) const fn want(&mut self, whom: Option<NodeId>) {
-        (self.rounds, self.idle_rounds) = (0, 0);
+        self.rounds = 0;
+        self.idle_rounds = 0;
         self.state = State::Wanted { whom, from_us: 0 };
     }
 
@@ -137,13 +138,15 @@ impl Introduction {
         if !(answers.members && answers.map) {
             return;
         }
-        (self.rounds, self.is_answered) = (self.rounds + 1, true);
+        self.rounds += 1;
+        self.is_answered = true;
         self.idle_rounds = if answers.is_news { 0 } else { self.idle_rounds + 1 };
         let is_over = self.idle_rounds >= IDLE_ROUNDS_MAX || (self.idle_rounds > 0 && hears_all());
         if !is_over && self.rounds < ROUNDS_MAX {
             self.state = State::Wanted { whom: None, from_us: now_us + ROUND_US };
         } else {
-            (self.state, self.is_done) = (State::Idle, true);
+            self.state = State::Idle;
+            self.is_done = true;
         }
     }
 }

@@ -134,7 +134,9 @@ impl ControlNode {
             return Err(Refusal::OneRemoval);
         }
         let under_way = self.removals.own().or_else(|| self.removals.lowest(now_us, &self.map).map(|(_, node)| node));
-        if let Some(node) = under_way.filter(|_| removes > 0) {
+        if let Some(node) = under_way
+            && removes > 0
+        {
             return Err(Refusal::RemovalUnderWay(node));
         }
         self.keeps_an_owner(changes)
@@ -170,7 +172,8 @@ impl ControlNode {
         let members = || {
             self.map.iter().filter(|(_, entry)| entry.role() == Role::Active && has_run(entry)).map(|(other, _)| other)
         };
-        let (all, up) = (members().count(), members().filter(|other| self.is_up(*other)).count());
+        let all = members().count();
+        let up = members().filter(|other| self.is_up(*other)).count();
         let has_first = members().next().is_some_and(|first| self.is_up(first));
         let remain = remain && (2 * up > all || (2 * up == all && has_first));
         match change {

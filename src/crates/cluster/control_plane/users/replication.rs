@@ -190,7 +190,8 @@ impl UserReplication {
 
     /// Notes that this node is new in a cluster that existed before it.
     pub fn mark_incomplete(&mut self) {
-        (self.is_complete, self.may_serve) = (false, false);
+        self.is_complete = false;
+        self.may_serve = false;
         self.heard.clear();
     }
 
@@ -250,7 +251,8 @@ impl UserReplication {
     }
 
     fn send(&mut self, to: NodeId, flags: u8, number: u64, written: Option<&UserTable>) {
-        let (mut message, empty) = (Vec::new(), self.table.without_registers());
+        let mut message = Vec::new();
+        let empty = self.table.without_registers();
         write_users(&mut message, |out| {
             out.push(flags | self.own_flags());
             out.extend_from_slice(&number.to_le_bytes());
@@ -283,7 +285,8 @@ impl UserReplication {
         self.last_number += 1;
         let replied =
             (counts_in_reads(self.own_flags()) || written.is_some()).then_some(self.own).into_iter().collect();
-        let (number, until_us) = (self.last_number, now_us + ROUND_TIMEOUT_US);
+        let number = self.last_number;
+        let until_us = now_us + ROUND_TIMEOUT_US;
         self.round = Some(Round { number, written, replied, repeat_us: now_us, until_us });
     }
 
@@ -343,7 +346,8 @@ impl UserReplication {
         let has_all = members.count(|voter| *voter != self.own && !self.heard.contains_key(voter)) == 0;
         let meets_every_majority = has_all || sources + members.majority() > members.voters.len();
         if members.has_older || !members.voters.is_empty() && meets_every_majority && (has_source || self.is_complete) {
-            (self.is_complete, self.is_stale) = (true, false);
+            self.is_complete = true;
+            self.is_stale = false;
         }
         let own_vote = members.count(|voter| *voter == self.own && counts_in_reads(self.own_flags()));
         let waited_us = now_us - self.started_us;

@@ -146,7 +146,8 @@ impl Register {
     }
 
     fn hash(&self, name: &[u8]) -> u64 {
-        let (mut hasher, mut bytes) = (SipHasher13::new(), Vec::new());
+        let mut hasher = SipHasher13::new();
+        let mut bytes = Vec::new();
         self.encode(name, &mut bytes);
         hasher.write(&bytes);
         hasher.finish()
@@ -300,7 +301,8 @@ impl UserTable {
         for namespace in Namespace::ALL {
             self.raise_horizon(namespace, other.horizon(namespace));
         }
-        let (mut losers, horizons) = (Vec::new(), self.horizons);
+        let mut losers = Vec::new();
+        let horizons = self.horizons;
         for (name, theirs) in other.all().filter(|(_, theirs)| !theirs.is_purged(horizons[theirs.namespace as usize])) {
             let ours = self.of(theirs.namespace).get(name);
             if ours.is_none_or(|ours| theirs.rank() > ours.rank()) {

@@ -109,7 +109,8 @@ impl DigestReads {
     /// Batches a read, or replies at once, if it qualifies for the fast path. No write of its key may be waiting for
     /// its dot.
     pub(super) fn begin(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
-        let (key, node) = (&command.key, context.common.node);
+        let key = &command.key;
+        let node = context.common.node;
         let owners = context.replicas(key.partition, command.quorum.n);
         let state = context.routes.standing(key.partition);
         let is_complete = owners.iter().position(|owner| *owner == node).is_some_and(|at| state.whole >> at & 1 == 1);
@@ -165,7 +166,8 @@ impl DigestReads {
         let dot = read_own(context, command, &mut batch.bytes).inspect_err(|_| batch.bytes.truncate(start))?;
         let object = start..batch.bytes.len();
         batch.bytes.extend_from_slice(key.bytes);
-        let (key_end, get) = (batch.bytes.len(), None);
+        let key_end = batch.bytes.len();
+        let get = None;
         let read = Read {
             origin,
             partition,
@@ -196,7 +198,8 @@ impl DigestReads {
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
             let id = self.all.reserve()?;
             let batch = self.all.get(id).expect("just allocated");
-            (batch.peer, batch.is_late) = (Some(peer), false);
+            batch.peer = Some(peer);
+            batch.is_late = false;
             self.open.push((peer, core, id));
             Some(self.open.len() - 1)
         })
@@ -261,7 +264,8 @@ fn read_own(
     command: &GetCommand<'_>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Dot>, SlowPath> {
-    let (key, start) = (&command.key, out.len());
+    let key = &command.key;
+    let start = out.len();
     if !context.store.object_at_once(Home::Owned(key.partition), key, out) {
         return Err(SlowPath::IsCold);
     }

@@ -59,7 +59,8 @@ impl Requests {
 
     /// Starts the accept phase with the client's write.
     pub(crate) fn on_accept(&mut self, context: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
-        let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
+        let hash = command.write.key.hash;
+        let asker = (command.origin, command.write.key.partition);
         let holder = self.lease_holder(context, hash, requester);
         let is_expected = |id: &Handle| self.proposers.get(*id).is_some_and(|held| held.expects_write(command.origin));
         let Some(round_id) = holder.filter(is_expected) else {
@@ -206,7 +207,10 @@ impl Requests {
     /// Tells a key's lock and the rounds behind it of each other.
     fn report_contention(&mut self, context: &mut EventContext<'_>, hash: u128) {
         let queue = queue_of(hash);
-        let Some(id) = self.queue.ahead(queue).filter(|_| self.queue.has_behind(queue)) else { return };
+        let Some(id) = self.queue.ahead(queue) else { return };
+        if !self.queue.has_behind(queue) {
+            return;
+        }
         let Some(head) = self.proposers.get(id).filter(|head| head.blocks_queue()) else { return };
         if head.phase == Phase::Held {
             head.report(context, Contention::Awaited);
@@ -382,10 +386,13 @@ impl Requests {
             let Some(id) = self.proposers.at(slot) else { continue };
             let proposer = self.proposers.get(id).expect("it is there");
             let has_waiters = self.queue.has_behind(queue_of(proposer.hash));
-            match proposer.on_suspects(context, id, has_waiters) {
-                true if proposer.phase == Phase::Done => self.after_round(context, id),
-                true => self.proposer_timers.set(slot, 0),
-                false => {}
+            if !proposer.on_suspects(context, id, has_waiters) {
+                continue;
+            }
+            if proposer.phase == Phase::Done {
+                self.after_round(context, id);
+            } else {
+                self.proposer_timers.set(slot, 0);
             }
         }
     }

@@ -64,9 +64,10 @@ impl Core {
             self.now_us += 1_000;
             let now_us = self.now_us;
             for (_, from, request, is_write) in self.replies.extract_if(.., |reply| reply.0 <= now_us) {
-                match is_write {
-                    true => self.latencies.on_reply(from, request, Timing::Write, false, now_us),
-                    false => self.latencies.on_probe_reply(from, request.0, now_us),
+                if is_write {
+                    self.latencies.on_reply(from, request, Timing::Write, false, now_us)
+                } else {
+                    self.latencies.on_probe_reply(from, request.0, now_us)
                 }
             }
             let probed = if now_us.is_multiple_of(10_000) {

@@ -109,7 +109,9 @@ impl<'a> Unverified<'a> {
         if header.sent_ms > CLOCK_LAST.unix_ms() {
             return Err(MessageError::Clock);
         }
-        let (key_bytes, flags, detail) = (usize::from(reader.u16()?), reader.u8()?, reader.u8()?);
+        let key_bytes = usize::from(reader.u16()?);
+        let flags = reader.u8()?;
+        let detail = reader.u8()?;
         assert!(reader.rest().len() + HEADER_BYTES == self.bytes.len(), "the header is as long as it is drawn");
         Ok((header, kind, Parts { flags, detail, key_bytes, reader }))
     }
@@ -190,7 +192,9 @@ impl<'a> Parts<'a> {
     }
 
     fn write(&mut self) -> Result<Message<'a>, MessageError> {
-        let (hash, target, remaining_us) = (self.reader.u128()?, self.reader.u64()?, self.reader.u64()?);
+        let hash = self.reader.u128()?;
+        let target = self.reader.u64()?;
+        let remaining_us = self.reader.u64()?;
         let target = match target {
             0 => None,
             number => Some(NodeId::checked(number).ok_or(MessageError::Field)?),
@@ -199,12 +203,14 @@ impl<'a> Parts<'a> {
         if is_claimed && target.is_some() {
             return Err(MessageError::Field);
         }
-        let (key, object) = (self.key()?, self.object()?);
+        let key = self.key()?;
+        let object = self.object()?;
         Ok(Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.flag(flag::IS_EARLY) })
     }
 
     fn write_if_room(&mut self) -> Result<Message<'a>, MessageError> {
-        let (is_accept, is_early) = (self.flag(flag::IS_ACCEPT), self.flag(flag::IS_EARLY));
+        let is_accept = self.flag(flag::IS_ACCEPT);
+        let is_early = self.flag(flag::IS_EARLY);
         let hash = self.reader.u128()?;
         Ok(Message::WriteIfRoom { hash, key: self.key()?, object: self.object()?, is_accept, is_early })
     }
@@ -225,14 +231,17 @@ impl<'a> Parts<'a> {
 
     fn forward_put(&mut self) -> Result<Message<'a>, MessageError> {
         let hash = self.reader.u128()?;
-        let (number, expires_at_ms, deadline_ms) = (self.reader.u64()?, self.reader.u64()?, self.reader.u64()?);
+        let number = self.reader.u64()?;
+        let expires_at_ms = self.reader.u64()?;
+        let deadline_ms = self.reader.u64()?;
         let own_last = self.own()?;
         let own_is_alone = self.flag(flag::OWN_IS_ALONE);
         let quorum = self.quorum()?;
         let context_bytes = self.reader.u32()? as usize;
-        let value_dot = match self.flag(flag::HAS_VALUE_DOT) {
-            true => Some(read_dot(&mut self.reader)?.ok_or(MessageError::Field)?),
-            false => None,
+        let value_dot = if self.flag(flag::HAS_VALUE_DOT) {
+            Some(read_dot(&mut self.reader)?.ok_or(MessageError::Field)?)
+        } else {
+            None
         };
         let is_claimed = self.flag(flag::IS_PREPARE);
         let key = self.key()?;
@@ -261,7 +270,8 @@ impl<'a> Parts<'a> {
     }
 
     fn forward_get(&mut self) -> Result<Message<'a>, MessageError> {
-        let (hash, deadline_ms) = (self.reader.u128()?, self.reader.u64()?);
+        let hash = self.reader.u128()?;
+        let deadline_ms = self.reader.u64()?;
         let own_last = self.own()?;
         let quorum = self.quorum()?;
         let claims = self.flag(flag::IS_PREPARE);

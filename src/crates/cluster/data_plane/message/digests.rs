@@ -97,7 +97,8 @@ impl<'a> DigestReply<'a> {
             tag::SAME => Ok(Self::Same),
             tag::UNKNOWN => Ok(Self::Unknown),
             tag @ (tag::OF_OTHER | tag::OF_OWNER) => {
-                let (mark, bytes) = (Fingerprint(reader.u64()?), reader.u32()?);
+                let mark = Fingerprint(reader.u64()?);
+                let bytes = reader.u32()?;
                 let versions = VersionsView::check(reader.take(bytes as usize)?)?;
                 check_clock(versions.context().highest())?;
                 Ok(Self::Versions { is_owner: tag == tag::OF_OWNER, mark, versions })

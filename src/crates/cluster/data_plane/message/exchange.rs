@@ -502,7 +502,8 @@ fn check_width(bytes: &[u8], width: usize) -> Result<&[u8], MessageError> {
 }
 
 fn check_nodes(bytes: &[u8], (parent_bits, bits): (u8, u8)) -> Result<NodeList<'_>, MessageError> {
-    let (parent_bits, bits) = (u32::from(parent_bits), u32::from(bits));
+    let parent_bits = u32::from(parent_bits);
+    let bits = u32::from(bits);
     if bits > LEAF_BITS_MAX || !(parent_bits..=parent_bits + STEP_BITS).contains(&bits) {
         return Err(MessageError::Field);
     }
@@ -521,7 +522,8 @@ fn check_next(next: u64, flags: u8) -> Result<Option<u64>, MessageError> {
 }
 
 fn check_keys(bytes: &[u8], next: Option<u64>) -> Result<KeyList<'_>, MessageError> {
-    let (mut rest, mut last) = (CheckedBytes::new(bytes), None);
+    let mut rest = CheckedBytes::new(bytes);
+    let mut last = None;
     while let Some(key) = read_key(&mut rest) {
         let (hash, _) = key?;
         if last.is_some_and(|last| last >= hash) || next.is_some_and(|next| (hash >> 64) as u64 >= next) {

@@ -28,9 +28,10 @@ impl Proposer {
             // A batch that waits in key order would wait out one lease after the other.
             return context.common.limits.claim_us / DOWN_HOLDER_SHARE + 2 * context.round_trip_us();
         }
-        match self.is_lock() && self.contention != Some(Contention::Awaited) {
-            true => lease_us(context).max(UNCONTENDED_LEASES * context.common.limits.claim_us),
-            false => lease_us(context),
+        if self.is_lock() && self.contention != Some(Contention::Awaited) {
+            lease_us(context).max(UNCONTENDED_LEASES * context.common.limits.claim_us)
+        } else {
+            lease_us(context)
         }
     }
 

@@ -72,7 +72,8 @@ impl Proposer {
     }
 
     pub(super) fn pass_on(&mut self, context: &mut EventContext<'_>, id: Handle, first: NodeId) {
-        (self.phase, self.awaits_store) = (Phase::Asking, false);
+        self.phase = Phase::Asking;
+        self.awaits_store = false;
         self.waiting.clear();
         self.waiting.push(first);
         self.forwarded_us = context.now.steady_us;

@@ -181,7 +181,9 @@ impl Proposer {
     ) {
         let acceptor = self.through.expect("the round was forwarded");
         assert!(self.phase == Phase::Held, "a round is written once");
-        (self.phase, self.origin, self.deadline_us) = (Phase::Writing, command.origin, command.deadline_us);
+        self.phase = Phase::Writing;
+        self.origin = command.origin;
+        self.deadline_us = command.deadline_us;
         self.options = command.options;
         self.wake_us = self.deadline_us;
         self.waiting.clear();

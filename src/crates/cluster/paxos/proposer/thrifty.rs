@@ -182,7 +182,8 @@ impl Proposer {
     /// Whether this node's versions would have left the result of the prepare as it is. It may lack the last Paxos writes.
     fn adds_nothing_to(&self, context: &mut EventContext<'_>, ballot: Dot, object: &[u8]) -> bool {
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-        let (held, mut found) = (&mut context.common.held, Versions::default());
+        let held = &mut context.common.held;
+        let mut found = Versions::default();
         held.look_up(&*context.store, &key);
         if !object.is_empty() {
             found.copy_from_object(ObjectView::checked_before(object));

@@ -46,7 +46,8 @@ impl Proposer {
     }
 
     fn prepare_again(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        let (ballot, mark) = (self.ballot.expect("it was prepared"), context.routes.standing(self.partition).mark);
+        let ballot = self.ballot.expect("it was prepared");
+        let mark = context.routes.standing(self.partition).mark;
         if !self.has_mark(mark) || !is_acceptor(context, self.partition, mark) {
             return;
         }

@@ -71,7 +71,9 @@ impl<'a> Saying<'a> {
 }
 
 fn read_entry(bytes: &mut CheckedBytes<'_>) -> Option<(PartitionId, State, Clock)> {
-    let (partition, state, since) = (bytes.u16()?, bytes.u8()?, bytes.u64()?);
+    let partition = bytes.u16()?;
+    let state = bytes.u8()?;
+    let since = bytes.u64()?;
     let state = [State::None, State::Part, State::Whole].get(usize::from(state)).copied()?;
     Some((partition, state, read_clock(since)?))
 }
@@ -90,10 +92,13 @@ impl<'a> UncheckedHoldings<'a> {
 }
 
 fn read_saying<'a>(bytes: &mut CheckedBytes<'a>, partitions: u16) -> Option<Saying<'a>> {
-    let (node, epoch) = (bytes.node()?, read_clock(bytes.u64()?)?);
+    let node = bytes.node()?;
+    let epoch = read_clock(bytes.u64()?)?;
     let count = usize::try_from(bytes.u32()?).ok()?;
     let entries = bytes.take(count.checked_mul(ENTRY_BYTES)?)?;
-    let (mut rest, mut last, mut newest) = (CheckedBytes::new(entries), None, epoch);
+    let mut rest = CheckedBytes::new(entries);
+    let mut last = None;
+    let mut newest = epoch;
     for _ in 0..count {
         let (partition, _, since) = read_entry(&mut rest)?;
         if last.replace(partition) >= Some(partition) || partition >= partitions || since <= epoch {
@@ -157,7 +162,8 @@ impl ReplicaStates {
         let sayings = usize::try_from(bytes.u32()?).ok().filter(|sayings| *sayings <= MEMBERS_MAX)?;
         for _ in 0..sayings {
             let saying = read_saying(bytes, partitions)?;
-            let (node, epoch) = (saying.node, saying.epoch);
+            let node = saying.node;
+            let epoch = saying.epoch;
             if self.said.insert(node, Said { epoch, newest: epoch, digest: 0 }).is_some() {
                 return None;
             }
@@ -167,7 +173,9 @@ impl ReplicaStates {
         }
         let mut last = None;
         for _ in 0..bytes.u32()? {
-            let (partition, lost_by, count) = (bytes.u16()?, bytes.u16()?, usize::from(bytes.u8()?));
+            let partition = bytes.u16()?;
+            let lost_by = bytes.u16()?;
+            let count = usize::from(bytes.u8()?);
             if last.replace(partition) >= Some(partition) || partition >= partitions || count > COPIES_MAX {
                 return None;
             }

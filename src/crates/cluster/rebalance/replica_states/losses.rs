@@ -117,7 +117,8 @@ impl ReplicaStates {
 
     /// Judges a partition whose bootstrap has just ended, before this node declares it complete.
     pub(super) fn detect_loss(&mut self, partition: PartitionId, row: &Row) {
-        let (replicas, complete) = (row.seats.len(), row.standing.whole.count_ones() as usize);
+        let replicas = row.seats.len();
+        let complete = row.standing.whole.count_ones() as usize;
         if complete >= enough(replicas) {
             return;
         }

@@ -41,7 +41,8 @@ impl ReplicaStates {
     /// Computes the routing information of a partition.
     #[must_use]
     pub fn row(&self, partition: PartitionId) -> Row {
-        let (known, targets) = (&self.partitions[usize::from(partition)], self.target_replicas(partition));
+        let known = &self.partitions[usize::from(partition)];
+        let targets = self.target_replicas(partition);
         let counted = self.counted(partition);
         let free = self.wanted.max(self.copies) - counted.len();
         let missing: Nodes =

@@ -225,9 +225,10 @@ impl<D: Disk> Execution<D> {
         let is_stale = part.keys.iter().any(|staged| self.transactions.locks.is_stale(staged.key.borrow().hash));
         // Two batches that waited for each other's room would deadlock.
         let lacks_room = self.transactions.local.participant.prepared_bytes > PREPARED_BYTES_MAX;
-        let progress = match is_stale || lacks_room {
-            true => Err(Failure::Transient),
-            false => part.advance(self.store.engine_mut(), core.now.unix_ms).map_err(Failure::Refused),
+        let progress = if is_stale || lacks_room {
+            Err(Failure::Transient)
+        } else {
+            part.advance(self.store.engine_mut(), core.now.unix_ms).map_err(Failure::Refused)
         };
         // The part may have written to the log, or hurried it.
         self.local.has_unlogged = true;
@@ -266,7 +267,9 @@ impl<D: Disk> Execution<D> {
     ) {
         let prepared = &mut self.transactions.local.participant.prepared;
         let at = prepared.iter().position(|part| part.batch == batch).expect("a prepared part awaits the decision");
-        let (part, is_committed, mut has_failed) = (prepared.swap_remove(at), decision.is_ok(), false);
+        let part = prepared.swap_remove(at);
+        let is_committed = decision.is_ok();
+        let mut has_failed = false;
         self.transactions.local.participant.prepared_bytes -= part.bytes();
         match decision {
             Ok(Some(redo)) => self.engine_mut().apply_redo(&redo),
@@ -288,7 +291,9 @@ impl<D: Disk> Execution<D> {
             if is_applied && change != Change::None {
                 self.observers.on_applied(&key, Applied::Local(&change));
             }
-            if let Some(checkpoint) = checkpoint.filter(|_| is_applied) {
+            if let Some(checkpoint) = checkpoint
+                && is_applied
+            {
                 let commit = self.engine_mut().hurry_commit(&key);
                 self.trees.begin_checkpoint_after(core, &key, *checkpoint, commit);
             }

@@ -185,15 +185,19 @@ impl<D: Disk> Execution<D> {
         id: CheckpointId,
         is_stored: bool,
     ) {
-        let (engine, records, tree) = (self.store.engine(), &mut self.trees.records, id.tree);
+        let engine = self.store.engine();
+        let records = &mut self.trees.records;
+        let tree = id.tree;
         let state = self.trees.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
         let at = state.running.iter().position(|running| running.id == id).expect("a checkpoint ends after its writes");
         let running = &mut state.running[at];
-        let (root, partition) = (running.root, state.owner.partition);
+        let root = running.root;
+        let partition = state.owner.partition;
         let is_removed = running.is_removed(core, engine, partition);
         running.writes -= 1;
         running.has_failed |= !is_stored || is_removed;
-        let (ceiling, anchor_name) = (ceiling_of(&running.checkpoint), InternalName::Anchor(tree).encode());
+        let ceiling = ceiling_of(&running.checkpoint);
+        let anchor_name = InternalName::Anchor(tree).encode();
         let known_ceiling = state.ceiling;
         let mut write_anchor = |running: &mut Running, phase| {
             running.phase = phase;
@@ -246,7 +250,9 @@ impl<D: Disk> Execution<D> {
 
     /// Renews the anchors of long checkpoints. A checkpoint that has failed renews none, so its queued pages are dropped.
     pub(super) fn renew_anchors(&mut self, core: &Core) {
-        let (engine, records, mut failed) = (self.store.engine(), &mut self.trees.records, BTreeSet::new());
+        let engine = self.store.engine();
+        let records = &mut self.trees.records;
+        let mut failed = BTreeSet::new();
         for state in self.trees.checkpoints.trees.values_mut() {
             for running in state.running.iter_mut().filter(|running| running.phase == Phase::Pages) {
                 running.has_failed |= running.is_removed(core, engine, state.owner.partition);

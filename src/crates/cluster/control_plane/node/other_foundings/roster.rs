@@ -63,7 +63,8 @@ impl Roster {
 
     /// Whether both maps have members, and these are of different foundings.
     pub(super) fn is_other_founding(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.identity(), other.identity());
+        let ours = self.identity();
+        let theirs = other.identity();
         if ours.is_empty() || theirs.is_empty() || !ours.is_disjoint(&theirs) {
             return false;
         }
