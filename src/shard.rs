@@ -173,7 +173,7 @@ impl<D: Disk> Shard<D> {
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
         self.time_requests(Duration::ZERO);
-        self.core.set_time(now, self.execution.read_clocks(now));
+        self.core.set_time(now, self.execution.replication.read_clocks(now));
         self.core.counts.add(Metric::Turns, 1);
         self.core.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
@@ -379,7 +379,7 @@ impl<D: Disk> Shard<D> {
     /// Lowers the sibling limit, so that a few deferred writes reach it.
     #[cfg(feature = "testing")]
     pub fn limit_siblings(&mut self, siblings_max: usize) {
-        self.execution.limit_siblings(siblings_max);
+        self.execution.replication.limit_siblings(siblings_max);
     }
 
     /// Leaves no memory for written carts, as if other writes displaced each at once.
@@ -500,7 +500,7 @@ impl<D: Disk> Shard<D> {
         self.awaits_more = more_comes;
         self.maybe_tick();
         if self.execution.maybe_tick_protocol(&self.core) {
-            self.core.round_trip_us = self.execution.round_trip_us();
+            self.core.round_trip_us = self.execution.replication.round_trip_us();
             self.expire_asked();
         }
         if !self.execution.memory_waiters.is_empty() {
@@ -585,7 +585,7 @@ impl<D: Disk> Shard<D> {
             return limits::PARTIAL_REPLIES_HOLD;
         }
         if !self.execution.memory_waiters.is_empty() || self.clients.long_requests.len() > 0 {
-            return self.execution.sleep_at_most(&self.core, limits::MEMORY_POLL);
+            return self.execution.replication.sleep_at_most(&self.core, limits::MEMORY_POLL);
         }
         let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
         let is_joining = self.core.cluster.is_standalone() && self.execution.local.is_closing;
@@ -595,7 +595,7 @@ impl<D: Disk> Shard<D> {
             || self.drain != Drain::No
             || !self.execution.is_idle()
         {
-            return self.execution.sleep_at_most(&self.core, limits::TICK / 4);
+            return self.execution.replication.sleep_at_most(&self.core, limits::TICK / 4);
         }
         if !self.core.cluster.is_standalone() || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }
     }

@@ -210,7 +210,7 @@ impl Observers {
 /// The command execution state of one core.
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
-    replication: Replication,
+    pub(super) replication: Replication,
     pub(super) queues: KeyQueues,
     operations: Operations,
     tasks: TaskQueues,
@@ -381,7 +381,7 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn prefetch_for_accepts(&self, keys: &[Key<'_>]) {
         self.store.engine().warm_entries(keys);
-        self.prefetch_promises(keys.iter().map(|key| key.hash));
+        self.replication.prefetch_promises(keys.iter().map(|key| key.hash));
     }
 
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.
@@ -566,7 +566,7 @@ impl<D: Disk> Execution<D> {
     fn on_engine_event(&mut self, core: &mut Core, answers: &mut impl Answers, event: engine::Event) {
         match event {
             engine::Event::Durable(commit) => {
-                self.on_commit_of_trees(commit, true);
+                self.trees.on_commit_of_trees(commit, true);
                 self.transactions.on_log_commit(commit, true);
                 core.notifier.on_log_commit(commit, true);
                 while let Some((to, reply)) = self.commits.pop_durable(commit) {
@@ -574,7 +574,7 @@ impl<D: Disk> Execution<D> {
                 }
             }
             engine::Event::Failed(commit) => {
-                self.on_commit_of_trees(commit, false);
+                self.trees.on_commit_of_trees(commit, false);
                 self.transactions.on_log_commit(commit, false);
                 core.notifier.on_log_commit(commit, false);
                 self.observers.tracking.invalidate_all(core, "a log write has failed");

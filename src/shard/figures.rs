@@ -18,7 +18,7 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     let statistics = engine.statistics();
     let counts = &statistics.counts;
     let view = core.node.view.get();
-    let on_probation = execution.on_probation();
+    let on_probation = execution.replication.on_probation();
     let figures = [
         (Metric::AdmissionWindow, if core.cluster.is_standalone() { 0 } else { execution.window_size() as u64 }),
         (Metric::KeyHits, core.hits),

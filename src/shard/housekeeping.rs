@@ -55,7 +55,7 @@ impl<D: Disk> Shard<D> {
         self.links.peers.tick(now / 1000);
         self.tick_links();
         if self.core.number == 0 {
-            self.execution.publish_clocks(&self.core);
+            self.execution.replication.publish_clocks(&self.core);
         }
         self.follow_flushes();
         for _ in 0..self.execution.tick_intents(&self.core) {

@@ -55,7 +55,7 @@ impl<D: Disk> Shard<D> {
                     router.reply(core, to, &reply);
                 }
                 Call::ScriptKeys { token, keys } => {
-                    self.execution.on_listing(token, keys.map_err(ErrorReply::into_bytes));
+                    self.execution.transactions.on_listing(token, keys.map_err(ErrorReply::into_bytes));
                 }
             }
         }

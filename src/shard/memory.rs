@@ -28,7 +28,7 @@ impl<D: Disk> Shard<D> {
             + tracking_bytes;
         execution.engine_mut().set_outside_bytes(own_bytes + core.node.page_budget.mean_bytes() + unread_bytes);
         let gathered_bytes: usize = routing.gathers.values().map(Gather::held_bytes).sum();
-        let (waiting_reads, served_bytes) = execution.large_reads();
+        let (waiting_reads, served_bytes) = execution.replication.large_reads();
         let stored_bytes =
             execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * (gathered_bytes + served_bytes);
         budget.stored.update(&mut core.reservations.stored_share, stored_bytes);
@@ -75,6 +75,6 @@ impl<D: Disk> Shard<D> {
         assert!(large_bytes.is_power_of_two());
         self.core.node.memory_budget.set_capacity(bytes);
         self.core.reservations.large_bytes = large_bytes;
-        self.execution.limit_large_reads(bytes, large_bytes);
+        self.execution.replication.limit_large_reads(bytes, large_bytes);
     }
 }

@@ -44,7 +44,7 @@ impl<D: Disk> Shard<D> {
                 }
                 Channel::Signal if is_outcome_frame(&bytes) => {
                     let (core, execution, mut router) = self.layers();
-                    execution.on_outcome_frame(core, &mut router, peer, &bytes);
+                    execution.transactions.on_outcome_frame(core, &mut router, peer, &bytes);
                 }
                 Channel::Signal => self.on_peer_signal(peer, &bytes),
                 Channel::Anchors => {

@@ -121,7 +121,7 @@ impl Gathered {
             };
             execution.prefetch(core, need, || self.keys.iter());
             if self.has_paxos {
-                execution.prefetch_promises(self.keys.iter().map(|key| key.hash));
+                execution.replication.prefetch_promises(self.keys.iter().map(|key| key.hash));
             }
         }
         let mut start = 0;

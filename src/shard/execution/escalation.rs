@@ -20,6 +20,7 @@ use super::key_queue::{Position, Waiting};
 use super::paxos::Round;
 use super::request::{Parked, QueueId, Reply, ReplyTo};
 use super::task::{Job, Origin, Task};
+use super::task_queues::TaskQueues;
 use super::{Answers, Execution};
 use crate::commands::data::Version;
 use crate::commands::owned_args::OwnedArgs;
@@ -132,7 +133,7 @@ impl<D: Disk> Execution<D> {
         }
         let first = round.tasks.pop_front().expect("a batch has a task");
         self.tasks.put_back(round.hash, round.tasks);
-        let command = self.take_command(first);
+        let command = self.tasks.take_command(first);
         let id = command.queue();
         core.reservations.forget(command.to);
         match transaction_of(core, &command) {
@@ -152,19 +153,13 @@ impl<D: Disk> Execution<D> {
         self.tasks.end_batch(round.hash);
     }
 
-    fn take_command(&mut self, task: Task) -> Parked {
-        self.tasks.end_task(&task);
-        let Origin::Client(command) = task.origin else { unreachable!("the task has a client") };
-        command
-    }
-
     /// Moves the tasks of a key queue back into it, where they wait for its running command.
     fn hold_queue(&mut self, core: &mut Core, hash: u128, id: QueueId) {
         let is_later = |task: &Task| task.command().is_some_and(|command| command.queue() == id);
         let (later, others): (VecDeque<_>, _) = self.tasks.of(hash).waiting.drain(..).partition(is_later);
         self.tasks.of(hash).waiting = others;
         for task in later.into_iter().rev() {
-            let waiting = Waiting { command: self.take_command(task), since_us: core.now_us() };
+            let waiting = Waiting { command: self.tasks.take_command(task), since_us: core.now_us() };
             core.reservations.forget(waiting.command.to);
             self.queues.wait(id, waiting, Position::First);
             self.queues.end(id);
@@ -176,7 +171,7 @@ impl<D: Disk> Execution<D> {
         self.tasks.bytes += command.bytes();
         self.escalations.held_queues += usize::from(held.is_some());
         let ticket = FIRST_TICKET + u64::from(self.escalations.commands.insert((command, held)));
-        self.submit(core, coordinator_of(core, &transaction), Arc::new(transaction), ticket);
+        self.transactions.submit(core, coordinator_of(core, &transaction), Arc::new(transaction), ticket);
     }
 
     /// Ends an escalated command, and lets the commands behind it start.
@@ -204,5 +199,13 @@ impl<D: Disk> Execution<D> {
         }
         core.count_call(command.row, &command.arguments(), &result.reply);
         result
+    }
+}
+
+impl TaskQueues {
+    fn take_command(&mut self, task: Task) -> Parked {
+        self.end_task(&task);
+        let Origin::Client(command) = task.origin else { unreachable!("the task has a client") };
+        command
     }
 }

@@ -131,7 +131,7 @@ impl<D: Disk> Execution<D> {
         match UnfinishedReply::of(core, request, to, missing) {
             Ok(reply) => {
                 self.queues.end(request.queue());
-                self.finish_in_steps(*reply);
+                self.trees.finish_in_steps(*reply);
                 return Reply::Later;
             }
             Err(Missing::Tree(open, _)) => self.trees.cache.put(request.the_key().hash, open),

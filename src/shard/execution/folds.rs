@@ -120,7 +120,7 @@ impl<D: Disk> Execution<D> {
     }
 
     fn propose_fold(&mut self, core: &Core, key: Key<'_>) {
-        self.propose_job(core, key, Job::Fold(self.horizon_for_folds(core, key.partition)));
+        self.tasks.propose_job(core, key, Job::Fold(self.horizon_for_folds(core, key.partition)));
     }
 
     /// Returns false if the disk takes no further read now. Skipping the key would skip it in every scan.

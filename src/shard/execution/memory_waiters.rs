@@ -246,7 +246,7 @@ impl<D: Disk> Execution<D> {
                         self.tasks.retry(hash, Default::default());
                     }
                 }
-                MemoryWaiter::Transactions(number) => self.on_batch_memory(core, number, reservation),
+                MemoryWaiter::Transactions(number) => self.transactions.on_batch_memory(core, number, reservation),
             }
         }
     }

@@ -60,9 +60,9 @@ use super::receipts::receipts_of;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::suspects::may_read_sloppily;
 use super::task::{CommitMode, Job, Origin, Task, take_batch};
-use super::task_queues::BatchState;
+use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::CleanupWaiter;
-use super::trees::{PendingCheckpoint, UnfinishedReply};
+use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
@@ -262,38 +262,10 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
-    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, events: Events, conflict: Conflict) {
-        self.tasks.push(Task { reply, events, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
-    }
-
-    /// Queues a round for which no client waits.
-    pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
-        let policy = if matches!(job, Job::Purge | Job::Fold(_)) {
-            &Policy::DEFAULT
-        } else {
-            core.cluster.keyspaces.policy(key.bytes)
-        };
-        self.tasks.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, job));
-    }
-
-    /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
-    pub(super) fn clean_after(&mut self, round: &mut Round) {
-        round.fence = None;
-        self.purge_beside(round.target());
-    }
-
-    #[cold]
-    fn purge_beside(&mut self, target: Target<'_>) {
-        if !mutated(Mutation::ReplacedValueStays) {
-            self.tasks.push(Task::internal(target, Job::Purge));
-        }
-    }
-
     /// Begins the batches that are due, up to the in-flight limit.
     pub(super) fn begin_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
         if self.tasks.due.len() > 1 && self.has_room_for(1) {
-            self.prefetch_promises(self.tasks.due.iter().copied().take(PREFETCHED_MAX));
+            self.replication.prefetch_promises(self.tasks.due.iter().copied().take(PREFETCHED_MAX));
         }
         while !self.tasks.due.is_empty() && self.has_room_for(1) {
             let hash = self.tasks.due.pop_front().expect("a key is due");
@@ -527,30 +499,11 @@ impl<D: Disk> Execution<D> {
         Ok(batch.take_write_set(core, round, &object))
     }
 
-    /// Starts the checkpoint of a round's root, whose write has this dot.
-    fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
-        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
-            self.trees.begin_checkpoint(core, &round.target().key, checkpoint, (dot, birth.unwrap_or(dot)));
-        }
-    }
-
     /// Ends a Paxos round that writes nothing.
     pub(super) fn release(&mut self, core: &Core, round: &Round) {
         if let Some(claim) = round.prepare {
             self.tell(core, Event::Release { claim, hash: round.hash });
         }
-    }
-
-    fn may_retry(&mut self, core: &Core, hash: u128) -> bool {
-        let queue = self.tasks.of(hash);
-        queue.tries < TRIES_MAX && core.now_us() < queue.deadline_us
-    }
-
-    /// Two nodes that both repeat a WATCH can keep each other's write uncommitted (rule S18). So the repetitions end well
-    /// before the deadline; the version is then outdated, and fails its transaction.
-    fn may_repeat_watch(&mut self, core: &Core, hash: u128) -> bool {
-        let has_time = core.now_us() + core.timeout_us() / 2 < self.tasks.of(hash).deadline_us;
-        (has_time || mutated(Mutation::WatchRepeatsUntilDeadline)) && self.may_retry(core, hash)
     }
 
     /// Ends a successful round, with or without a write.
@@ -562,9 +515,9 @@ impl<D: Disk> Execution<D> {
         written: Option<Written<'_>>,
     ) {
         if let Some(written) = written {
-            self.checkpoint_after(core, &mut round, written.own.dot);
+            self.trees.checkpoint_after(core, &mut round, written.own.dot);
             if let Job::Rewrite = round.tasks[0].job {
-                self.on_preparation_written(round.hash, written.own.dot);
+                self.tasks.on_preparation_written(round.hash, written.own.dot);
             }
             if round.tells_old_version && round.mode == CommitMode::Paxos {
                 self.observers.watches.on_rewrite(round.hash, written.own.dot);
@@ -577,9 +530,9 @@ impl<D: Disk> Execution<D> {
             self.on_key_rewritten(core, round.hash);
         }
         if let Some(anchor) = &round.fence {
-            self.on_fenced(core, **anchor);
+            self.trees.on_fenced(core, **anchor);
         }
-        if round.tells_old_version && self.may_repeat_watch(core, round.hash) {
+        if round.tells_old_version && self.tasks.may_repeat_watch(core, round.hash) {
             return self.tasks.retry(round.hash, round.tasks);
         }
         for task in &mut round.tasks {
@@ -601,9 +554,60 @@ impl<D: Disk> Execution<D> {
             let superseded = self.queues.end(command.queue());
             match round.long_reply.take() {
                 None => superseded.into_iter().chain([command.to]).for_each(|to| send(self, to, &task.reply)),
-                Some(reply) => self.finish_in_steps(*reply),
+                Some(reply) => self.trees.finish_in_steps(*reply),
             }
         }
         self.tasks.end_batch(round.hash);
+    }
+}
+
+impl TaskQueues {
+    /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
+    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, events: Events, conflict: Conflict) {
+        self.push(Task { reply, events, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
+    }
+
+    /// Queues a round for which no client waits.
+    pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
+        let policy = if matches!(job, Job::Purge | Job::Fold(_)) {
+            &Policy::DEFAULT
+        } else {
+            core.cluster.keyspaces.policy(key.bytes)
+        };
+        self.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, job));
+    }
+
+    /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
+    pub(super) fn clean_after(&mut self, round: &mut Round) {
+        round.fence = None;
+        self.purge_beside(round.target());
+    }
+
+    #[cold]
+    fn purge_beside(&mut self, target: Target<'_>) {
+        if !mutated(Mutation::ReplacedValueStays) {
+            self.push(Task::internal(target, Job::Purge));
+        }
+    }
+
+    fn may_retry(&mut self, core: &Core, hash: u128) -> bool {
+        let queue = self.of(hash);
+        queue.tries < TRIES_MAX && core.now_us() < queue.deadline_us
+    }
+
+    /// Two nodes that both repeat a WATCH can keep each other's write uncommitted (rule S18). So the repetitions end well
+    /// before the deadline; the version is then outdated, and fails its transaction.
+    fn may_repeat_watch(&mut self, core: &Core, hash: u128) -> bool {
+        let has_time = core.now_us() + core.timeout_us() / 2 < self.of(hash).deadline_us;
+        (has_time || mutated(Mutation::WatchRepeatsUntilDeadline)) && self.may_retry(core, hash)
+    }
+}
+
+impl Trees {
+    /// Starts the checkpoint of a round's root, whose write has this dot.
+    fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
+        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
+            self.begin_checkpoint(core, &round.target().key, checkpoint, (dot, birth.unwrap_or(dot)));
+        }
     }
 }

@@ -457,7 +457,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Round(round) => {
                 let mut round = *round.expect("it was kept");
                 if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
-                    self.clean_after(&mut round);
+                    self.tasks.clean_after(&mut round);
                 }
                 return self.on_committed(core, answers, round, Some(written));
             }
@@ -484,7 +484,9 @@ impl<D: Disk> Execution<D> {
             blind.reply = written.with_attribute(hash, &blind.reply);
         }
         match beside {
-            Some(newest) => self.resolve_conflict(blind.command, blind.reply, blind.events, Conflict { own, newest }),
+            Some(newest) => {
+                self.tasks.resolve_conflict(blind.command, blind.reply, blind.events, Conflict { own, newest })
+            }
             None => {
                 core.notifier.commit(None, blind.events);
                 self.finish(core, answers, id, to, &blind.reply);

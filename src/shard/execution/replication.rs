@@ -74,7 +74,7 @@ impl Life {
 }
 
 /// The protocol state machine and its pending effects.
-pub(super) struct Replication {
+pub(in crate::shard) struct Replication {
     shard: Shard,
     /// Full buffers that precede `effects`, the oldest first. Their store part has been carried out.
     full: VecDeque<Effects>,
@@ -151,6 +151,62 @@ impl Replication {
         self.carried = 0;
         std::mem::replace(&mut self.effects, std::mem::take(&mut self.spare))
     }
+
+    /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow.
+    pub(in crate::shard) fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
+        self.shard.prefetch_promises(hashes);
+    }
+
+    #[cfg(feature = "testing")]
+    pub(in crate::shard) fn limit_siblings(&mut self, siblings_max: usize) {
+        self.shard.limit_siblings(siblings_max);
+    }
+
+    #[cfg(feature = "testing")]
+    pub(in crate::shard) fn limit_large_reads(&mut self, window_bytes: usize, large_bytes: usize) {
+        self.shard.limit_large_reads(window_bytes, large_bytes);
+    }
+
+    /// The large reads of other nodes: how many wait, and the bytes of those in flight.
+    pub(in crate::shard) fn large_reads(&self) -> (usize, usize) {
+        self.shard.large_reads()
+    }
+
+    /// Takes the reading of the machine's clocks with which an iteration begins, and returns the node's time.
+    #[inline]
+    pub(in crate::shard) fn read_clocks(&mut self, now: crate::shard::core::Now) -> u64 {
+        self.shard.read_clocks(Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
+    }
+
+    /// Publishes this core's measurements of the members' clocks, and its time, to the node.
+    pub(in crate::shard) fn publish_clocks(&self, core: &Core) {
+        let shard = &self.shard;
+        let time = if shard.awaits_clocks() {
+            NodeTime::Awaited
+        } else if shard.is_time_confirmed() {
+            NodeTime::Confirmed(core.protocol_now())
+        } else {
+            NodeTime::Unconfirmed
+        };
+        let error_ms = core.wall_ms.wrapping_sub(core.now.unix_ms).cast_signed();
+        core.node.skews.publish(shard.clock_skews_ms(), time, error_ms);
+    }
+
+    /// How long the core may sleep, up to `most`, before a read or a prepare is due to be hedged.
+    pub(in crate::shard) fn sleep_at_most(&self, core: &Core, most: Duration) -> Duration {
+        let due_us = self.shard.next_due_us(core.now_us() + most.as_micros() as u64);
+        due_us.map_or(most, |due_us| Duration::from_micros(due_us.saturating_sub(core.now_us())))
+    }
+
+    /// The peers that this core has put on probation.
+    pub(in crate::shard) fn on_probation(&self) -> Vec<NodeId> {
+        self.shard.on_probation().collect()
+    }
+
+    /// The typical round trip to other nodes, in microseconds.
+    pub(in crate::shard) fn round_trip_us(&self) -> u64 {
+        self.shard.round_trip_us()
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -167,11 +223,6 @@ impl<D: Disk> Execution<D> {
     /// The numbers of partitions that this core is bootstrapping, and handing off.
     pub fn custody(&self) -> (usize, usize) {
         self.replication.shard.custody()
-    }
-
-    /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow.
-    pub(in crate::shard) fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
-        self.replication.shard.prefetch_promises(hashes);
     }
 
     /// Passes an event to the protocol.
@@ -356,41 +407,6 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(core.protocol_now());
     }
 
-    #[cfg(feature = "testing")]
-    pub(in crate::shard) fn limit_siblings(&mut self, siblings_max: usize) {
-        self.replication.shard.limit_siblings(siblings_max);
-    }
-
-    #[cfg(feature = "testing")]
-    pub(in crate::shard) fn limit_large_reads(&mut self, window_bytes: usize, large_bytes: usize) {
-        self.replication.shard.limit_large_reads(window_bytes, large_bytes);
-    }
-
-    /// The large reads of other nodes: how many wait, and the bytes of those in flight.
-    pub(in crate::shard) fn large_reads(&self) -> (usize, usize) {
-        self.replication.shard.large_reads()
-    }
-
-    /// Takes the reading of the machine's clocks with which an iteration begins, and returns the node's time.
-    #[inline]
-    pub(in crate::shard) fn read_clocks(&mut self, now: crate::shard::core::Now) -> u64 {
-        self.replication.shard.read_clocks(Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
-    }
-
-    /// Publishes this core's measurements of the members' clocks, and its time, to the node.
-    pub(in crate::shard) fn publish_clocks(&self, core: &Core) {
-        let shard = &self.replication.shard;
-        let time = if shard.awaits_clocks() {
-            NodeTime::Awaited
-        } else if shard.is_time_confirmed() {
-            NodeTime::Confirmed(core.protocol_now())
-        } else {
-            NodeTime::Unconfirmed
-        };
-        let error_ms = core.wall_ms.wrapping_sub(core.now.unix_ms).cast_signed();
-        core.node.skews.publish(shard.clock_skews_ms(), time, error_ms);
-    }
-
     /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();
@@ -404,22 +420,6 @@ impl<D: Disk> Execution<D> {
             self.tell(core, Event::TurnEnds);
         }
         ticks
-    }
-
-    /// How long the core may sleep, up to `most`, before a read or a prepare is due to be hedged.
-    pub(in crate::shard) fn sleep_at_most(&self, core: &Core, most: Duration) -> Duration {
-        let due_us = self.replication.shard.next_due_us(core.now_us() + most.as_micros() as u64);
-        due_us.map_or(most, |due_us| Duration::from_micros(due_us.saturating_sub(core.now_us())))
-    }
-
-    /// The peers that this core has put on probation.
-    pub(in crate::shard) fn on_probation(&self) -> Vec<NodeId> {
-        self.replication.shard.on_probation().collect()
-    }
-
-    /// The typical round trip to other nodes, in microseconds.
-    pub(in crate::shard) fn round_trip_us(&self) -> u64 {
-        self.replication.shard.round_trip_us()
     }
 
     /// Carries out the pending effects early if they have grown large.

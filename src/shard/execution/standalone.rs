@@ -402,7 +402,7 @@ impl<D: Disk> Execution<D> {
         drop(batch);
         match committed {
             Err(missing) => self.suspend(core, answers, round, missing),
-            Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.retry_one_by_one(round),
+            Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.tasks.retry_one_by_one(round),
             Ok(committed) => {
                 self.local.has_unlogged = true;
                 for task in &mut round.tasks {

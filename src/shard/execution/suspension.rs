@@ -9,7 +9,7 @@ use super::paxos::Round;
 use super::request::{ReplyTo, Target};
 use super::task::{CommitMode, Job, Task};
 use super::task_queues::BatchState;
-use super::trees::FetchAccount;
+use super::trees::{FetchAccount, Trees};
 use super::{Answers, Execution, Reading};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
@@ -93,7 +93,7 @@ impl<D: Disk> Execution<D> {
             self.tasks.of(hash).tree = Some(open);
             return self.tasks.retry(hash, round.tasks);
         }
-        if let Err(text) = self.prepare_fetch(core, &round.tasks[0], &mut open) {
+        if let Err(text) = self.trees.prepare_fetch(core, &round.tasks[0], &mut open) {
             self.trees.cache.put(hash, open);
             return self.refuse_first(core, answers, &mut round, &text);
         }
@@ -126,16 +126,46 @@ impl<D: Disk> Execution<D> {
         self.tasks.retry(hash, [checkpoint].into());
     }
 
+    /// Ends a batch with an error for its first task. The others wait for the next.
+    fn refuse_first(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round, text: &str) {
+        if round.doubt.is_some() {
+            return self.give_up_in_doubt(core, answers, round);
+        }
+        self.tasks.put_back(round.hash, round.tasks.split_off(1));
+        let task = &round.tasks[0];
+        let mut error = Vec::new();
+        writer::error(&mut error, text);
+        if let Some(command) = self.tasks.end_task(task) {
+            core.count_call(command.row, &command.arguments(), &error);
+            self.finish(core, answers, command.queue(), command.to, &error);
+        } else {
+            self.transactions.on_job_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
+        }
+        self.tasks.end_batch(round.hash);
+    }
+
+    /// Counts a run of a long command whose key has changed under it. Returns false if that has ended the batch.
+    pub(super) fn discard_run(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round) -> bool {
+        round.tasks[0].stops.discarded_runs += 1;
+        let may_repeat = round.tasks[0].stops.discarded_runs < DISCARDED_RUNS_MAX;
+        if !may_repeat {
+            self.refuse_first(core, answers, round, KEEPS_CHANGING);
+        }
+        may_repeat
+    }
+}
+
+impl Trees {
     /// Checks that a task may wait for its tree's obstacle, and adds the pages to read ahead. The error is the task's.
     pub(super) fn prepare_fetch(&mut self, core: &Core, task: &Task, open: &mut OpenTree) -> Result<(), String> {
         if task.stops.fetches == 0 {
             // The pages of earlier commands must not count against this one.
             open.distrust_check();
-            self.trees.cache.adopt_pages(open);
+            self.cache.adopt_pages(open);
         }
         if let Some(text) = self.reason_to_give_up(task, open) {
             if text == TORN {
-                self.trees.audit(&task.target().key);
+                self.audit(&task.target().key);
             }
             return Err(text);
         }
@@ -160,34 +190,6 @@ impl<D: Disk> Execution<D> {
         let missed = unloaded.iter().position(|id| Some(id) == open.obstacle.missing.first()).unwrap_or(0);
         let first = missed.saturating_sub(count / 2).min(unloaded.len().saturating_sub(count));
         open.obstacle.prefetched.extend(unloaded[first..].iter().take(count));
-    }
-
-    /// Ends a batch with an error for its first task. The others wait for the next.
-    fn refuse_first(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round, text: &str) {
-        if round.doubt.is_some() {
-            return self.give_up_in_doubt(core, answers, round);
-        }
-        self.tasks.put_back(round.hash, round.tasks.split_off(1));
-        let task = &round.tasks[0];
-        let mut error = Vec::new();
-        writer::error(&mut error, text);
-        if let Some(command) = self.tasks.end_task(task) {
-            core.count_call(command.row, &command.arguments(), &error);
-            self.finish(core, answers, command.queue(), command.to, &error);
-        } else {
-            self.on_job_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
-        }
-        self.tasks.end_batch(round.hash);
-    }
-
-    /// Counts a run of a long command whose key has changed under it. Returns false if that has ended the batch.
-    pub(super) fn discard_run(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round) -> bool {
-        round.tasks[0].stops.discarded_runs += 1;
-        let may_repeat = round.tasks[0].stops.discarded_runs < DISCARDED_RUNS_MAX;
-        if !may_repeat {
-            self.refuse_first(core, answers, round, KEEPS_CHANGING);
-        }
-        may_repeat
     }
 
     /// The error of a task that cannot get past its tree's obstacle.

@@ -140,6 +140,36 @@ impl Transactions {
             self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
         !is_quiet || !self.local.is_idle() || self.has_batches() || !self.locks.is_empty() || !self.cleanups.is_empty()
     }
+
+    /// Sends a transaction to its coordinator. Those of one client from one core to one coordinator run in order.
+    pub(in crate::shard) fn submit(
+        &mut self,
+        core: &mut Core,
+        coordinator: u16,
+        transaction: Arc<Transaction>,
+        ticket: u64,
+    ) {
+        self.mailbox.send(coordinator, Message::Submit { transaction, origin: core.number, ticket });
+    }
+
+    /// Lets a client's transactions go on: see [`Transaction::suspends_pipeline`].
+    pub(in crate::shard) fn resume_pipeline(&mut self, coordinator: u16, client: u64) {
+        self.mailbox.send(coordinator, Message::Resume { client });
+    }
+
+    /// Answers a [`TransactionEvent::List`]. The error is the transaction's reply.
+    pub(in crate::shard) fn on_listing(&mut self, token: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
+        self.mailbox.send_to_self(Message::Listed { number: token, keys });
+    }
+
+    /// Reports the failure of a task without a client.
+    pub(super) fn on_job_failed(&mut self, task: &Task, refusal: Refusal) {
+        match task.job {
+            Job::Lock(batch) => self.refuse_lock(batch, &task.target().key, refusal),
+            Job::Cleanup(waiter) => self.on_cleanup_ended(task.target().key.hash, waiter, false),
+            _ => {}
+        }
+    }
 }
 
 fn refusal(kind: RefusalKind, text: &str) -> Refusal {
@@ -159,27 +189,6 @@ pub(super) fn refusal_of(failure: Failure) -> Refusal {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Sends a transaction to its coordinator. Those of one client from one core to one coordinator run in order.
-    pub(in crate::shard) fn submit(
-        &mut self,
-        core: &mut Core,
-        coordinator: u16,
-        transaction: Arc<Transaction>,
-        ticket: u64,
-    ) {
-        self.transactions.mailbox.send(coordinator, Message::Submit { transaction, origin: core.number, ticket });
-    }
-
-    /// Lets a client's transactions go on: see [`Transaction::suspends_pipeline`].
-    pub(in crate::shard) fn resume_pipeline(&mut self, coordinator: u16, client: u64) {
-        self.transactions.mailbox.send(coordinator, Message::Resume { client });
-    }
-
-    /// Answers a [`TransactionEvent::List`]. The error is the transaction's reply.
-    pub(in crate::shard) fn on_listing(&mut self, token: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
-        self.transactions.mailbox.send_to_self(Message::Listed { number: token, keys });
-    }
-
     /// Handles this core's messages and timers, and advances its batches.
     pub(in crate::shard) fn step_transactions(&mut self, core: &mut Core, answers: &mut impl Answers) {
         core.unpublished = true;
@@ -189,7 +198,7 @@ impl<D: Disk> Execution<D> {
             self.transactions.records.is_due = true;
             self.transactions.local.is_due = true;
             self.renew_locks(core);
-            self.tick_outcomes(core, answers);
+            self.transactions.tick_outcomes(core, answers);
             self.tick_intent_reads(core, answers);
         }
         self.continue_local_commits(core);
@@ -197,7 +206,7 @@ impl<D: Disk> Execution<D> {
             while let Some(message) = self.transactions.mailbox.next_own() {
                 self.on_message(core, answers, message);
             }
-            self.schedule_batches(core);
+            self.transactions.schedule_batches(core);
             if !self.transactions.batches.has_due() {
                 break;
             }
@@ -217,9 +226,9 @@ impl<D: Disk> Execution<D> {
             }
             Message::Resume { client } => transactions.scheduler.resume(client),
             Message::Event(event) => transactions.events.push_back(event),
-            Message::Listed { number, keys } => self.on_listed(core, number, keys),
+            Message::Listed { number, keys } => self.transactions.on_listed(core, number, keys),
             Message::Lock(request) => self.on_lock(core, &request),
-            Message::Locked { number, key, grant } => self.on_locked(core, number, &key.borrow(), grant),
+            Message::Locked { number, key, grant } => self.transactions.on_locked(core, number, &key.borrow(), grant),
             Message::Contended { number, hash, contention } => {
                 transactions.batches.on_contention(number, hash, contention)
             }
@@ -233,13 +242,13 @@ impl<D: Disk> Execution<D> {
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
             Message::Local(message) => self.on_local_message(core, answers, message),
             Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
-            Message::Voted { number, hash, vote } => self.on_voted(core, number, hash, vote),
-            Message::Decided { number, decision } => self.on_decided(core, number, decision),
+            Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
+            Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),
             Message::Finish { id, hash, decision } => self.on_finish(core, id, hash, decision),
             Message::Clean { key, batch } => transactions.cleanups.push(key, CleanupWaiter::Entry(batch)),
-            Message::Cleaned { number, is_clean } => self.on_cleaned(core, number, is_clean),
-            Message::Inquire { id, origin } => self.on_inquire(core, answers, id, origin),
-            Message::Resolved { id, outcome } => self.on_resolved(core, answers, id, outcome),
+            Message::Cleaned { number, is_clean } => self.transactions.on_cleaned(core, number, is_clean),
+            Message::Inquire { id, origin } => self.transactions.on_inquire(core, answers, id, origin),
+            Message::Resolved { id, outcome } => self.transactions.on_resolved(core, answers, id, outcome),
             Message::Inquired { id, outcome } => self.on_inquired(core, answers, id, outcome),
             Message::Reread { token, is_chosen } => self.on_intent_reread(core, answers, token, is_chosen),
         }
@@ -258,15 +267,6 @@ impl<D: Disk> Execution<D> {
             TransactionRequest::CommitRecord(partition) => {
                 self.on_record_answer(core, partition, token, answer, effects)
             }
-        }
-    }
-
-    /// Reports the failure of a task without a client.
-    pub(super) fn on_job_failed(&mut self, task: &Task, refusal: Refusal) {
-        match task.job {
-            Job::Lock(batch) => self.transactions.refuse_lock(batch, &task.target().key, refusal),
-            Job::Cleanup(waiter) => self.transactions.on_cleanup_ended(task.target().key.hash, waiter, false),
-            _ => {}
         }
     }
 }

@@ -142,6 +142,16 @@ impl Trees {
     pub(super) fn is_idle(&self) -> bool {
         self.long_replies.is_empty() && self.records.is_empty() && self.held_rounds.is_empty()
     }
+
+    /// Handles the end of a commit of this core's log.
+    #[inline]
+    pub(super) fn on_commit_of_trees(&mut self, commit: Commit, is_durable: bool) {
+        self.records.on_commit(commit, is_durable);
+        self.long_replies.iter_mut().for_each(|reply| reply.on_commit(commit, is_durable));
+        if !is_durable {
+            self.sweeper.distrust_reads();
+        }
+    }
 }
 
 #[inline]
@@ -157,7 +167,7 @@ impl<D: Disk> Execution<D> {
         if self.trees.has_due() {
             self.trees.has_written_much = false;
             self.continue_range_checks(core);
-            self.continue_long_replies(core, answers);
+            self.trees.continue_long_replies(core, answers);
             self.continue_sweeps(core);
             if self.trees.verifier.has_due {
                 self.continue_verifier(core);
@@ -179,15 +189,5 @@ impl<D: Disk> Execution<D> {
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
         core.counts.set(Metric::LongRedoLogs, self.trees.sweeper.long_logs as u64);
         core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);
-    }
-
-    /// Handles the end of a commit of this core's log.
-    #[inline]
-    pub(super) fn on_commit_of_trees(&mut self, commit: Commit, is_durable: bool) {
-        self.trees.records.on_commit(commit, is_durable);
-        self.trees.long_replies.iter_mut().for_each(|reply| reply.on_commit(commit, is_durable));
-        if !is_durable {
-            self.trees.sweeper.distrust_reads();
-        }
     }
 }

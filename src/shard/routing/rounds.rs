@@ -233,7 +233,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let MultiStepCommand { session, slot, is_muted, resumes_pipeline, reply_as: (_, asker), .. } =
             self.routing.rounds.remove(number);
         if resumes_pipeline {
-            self.execution.resume_pipeline(self.requester.coordinator, asker.client);
+            self.execution.transactions.resume_pipeline(self.requester.coordinator, asker.client);
         }
         if ending.is_in_doubt {
             self.requester.promises.on_reply(&mut self.requester.replies, ReplyKind::InDoubt);

@@ -262,7 +262,7 @@ impl<D: Disk> Execution<D> {
             None => self.tell_with(core, Event::Put(put), options),
         }
         if mutated(Mutation::CheckpointBeforeCommit) {
-            self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
+            self.trees.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
         }
         self.operations.keep_round(token, round);
     }

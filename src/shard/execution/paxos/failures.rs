@@ -18,6 +18,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
 use crate::shard::execution::doubt::Doubt;
 use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::transaction::refusal_of;
 use crate::shard::execution::{Answers, Execution};
 
@@ -38,12 +39,6 @@ fn defers_after_failed_prepare(core: &Core, majority: Majority, round: &Round) -
 }
 
 impl<D: Disk> Execution<D> {
-    /// Repeats a batch that was refused and has had no effect, so that only the commands at fault get the error.
-    pub(in crate::shard::execution) fn retry_one_by_one(&mut self, mut round: Round) {
-        round.tasks.iter_mut().for_each(|task| task.is_solo = true);
-        self.tasks.retry(round.hash, round.tasks);
-    }
-
     /// Handles a failed read or write of a round.
     pub(in crate::shard::execution) fn on_round_failed(
         &mut self,
@@ -86,7 +81,7 @@ impl<D: Disk> Execution<D> {
         }
         let keeps_paxos = || majority.is_available(core, first.target()) || majority.is_awaited(core, first.target());
         let is_relaxed = || !first.needs_majority() && !keeps_paxos();
-        if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
+        if round.mode == CommitMode::Paxos && may_pass && (self.tasks.may_retry(core, hash) || is_relaxed()) {
             // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
             let is_delete = only_removes(&round.tasks[0]);
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
@@ -94,7 +89,7 @@ impl<D: Disk> Execution<D> {
         }
         let consistency = first.target().asker.consistency;
         if (failure == Failure::TooLarge || failure.fullness().is_some()) && round.tasks.len() > 1 {
-            return self.retry_one_by_one(round);
+            return self.tasks.retry_one_by_one(round);
         }
         // A read that has only shared the round may succeed alone.
         let (reads, mut failed): (VecDeque<_>, VecDeque<_>) = round
@@ -132,7 +127,7 @@ impl<D: Disk> Execution<D> {
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
         // A key that merges is served without a majority, so its next commands must not wait for one.
         let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
-        if is_lost || !self.may_retry(core, round.hash) || !expects_majority {
+        if is_lost || !self.tasks.may_retry(core, round.hash) || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us, round.fullness), |doubt| *doubt);
@@ -157,7 +152,9 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
-        let Some(command) = self.tasks.end_task(task) else { return self.on_job_failed(task, refusal_of(failure)) };
+        let Some(command) = self.tasks.end_task(task) else {
+            return self.transactions.on_job_failed(task, refusal_of(failure));
+        };
         let id = command.queue();
         let to = command.to;
         let is_read =
@@ -171,5 +168,13 @@ impl<D: Disk> Execution<D> {
             (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
             _ => self.fail(core, answers, id, to, failure),
         }
+    }
+}
+
+impl TaskQueues {
+    /// Repeats a batch that was refused and has had no effect, so that only the commands at fault get the error.
+    pub(in crate::shard::execution) fn retry_one_by_one(&mut self, mut round: Round) {
+        round.tasks.iter_mut().for_each(|task| task.is_solo = true);
+        self.retry(round.hash, round.tasks);
     }
 }

@@ -224,7 +224,7 @@ impl<D: Disk> Execution<D> {
         let task = &mut lone.tasks[0];
         let hash = task.key_hash();
         if has_conflict {
-            self.purge_beside(task.target());
+            self.tasks.purge_beside(task.target());
         }
         self.on_key_rewritten(core, hash);
         core.notifier.commit(None, std::mem::take(&mut task.events));

@@ -22,6 +22,7 @@ use crate::commands::draft::Change;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::{Answers, Execution};
 
 /// A command is refused if so many preparatory writes have failed, or were replaced by other clients.
@@ -138,11 +139,13 @@ impl<D: Disk> Execution<D> {
         let unchanged = WriteSet { change: Change::None, value_dot: None, tree_map: None };
         self.commit(core, answers, rewrite, object, reach, unchanged);
     }
+}
 
+impl TaskQueues {
     /// Tells the task behind a preparatory write of its commit.
     #[cold]
     pub(super) fn on_preparation_written(&mut self, hash: u128, dot: Dot) {
-        if let Some(preparation) = self.tasks.of(hash).waiting.front_mut().and_then(|task| task.preparation.as_mut()) {
+        if let Some(preparation) = self.of(hash).waiting.front_mut().and_then(|task| task.preparation.as_mut()) {
             preparation.dot = Some(dot);
         }
     }

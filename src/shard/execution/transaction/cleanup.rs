@@ -180,6 +180,31 @@ impl Transactions {
         }
         *scanned = found;
     }
+
+    /// Cleans the keys of an entry that is chosen.
+    pub(super) fn sweep_entry(&mut self, core: &Core, id: BatchId, names: &[Vec<u8>]) {
+        let batch = BatchRef { core: core.number, number: self.batches.next_number() };
+        self.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
+        for key in names.iter().map(|name| owned_key(core, name)) {
+            self.mailbox.send(core.map.core_of(key.borrow().partition), Message::Clean { key, batch });
+        }
+    }
+
+    pub(super) fn on_cleaned(&mut self, core: &Core, number: u64, is_clean: bool) {
+        let Self { cleanups, records, scheduler, .. } = self;
+        scheduler.is_due |= cleanups.has_backlog();
+        cleanups.awaited_keys -= 1;
+        let entry = cleanups.entries.get_mut(&number).expect("an entry awaits its keys");
+        entry.keys -= 1;
+        if !is_clean && !mutated(Mutation::EntryDroppedEarly) {
+            entry.removal = None;
+        }
+        if entry.keys == 0
+            && let Some(Entry { id, removal: Some(removal), .. }) = cleanups.entries.remove(&number)
+        {
+            records.request(core, id, removal);
+        }
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -225,32 +250,6 @@ impl<D: Disk> Execution<D> {
             } else {
                 transactions.on_cleanup_ended(key.borrow().hash, waiter, false)
             }
-        }
-    }
-
-    /// Cleans the keys of an entry that is chosen.
-    pub(super) fn sweep_entry(&mut self, core: &Core, id: BatchId, names: &[Vec<u8>]) {
-        let transactions = &mut self.transactions;
-        let batch = BatchRef { core: core.number, number: transactions.batches.next_number() };
-        transactions.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
-        for key in names.iter().map(|name| owned_key(core, name)) {
-            transactions.mailbox.send(core.map.core_of(key.borrow().partition), Message::Clean { key, batch });
-        }
-    }
-
-    pub(super) fn on_cleaned(&mut self, core: &Core, number: u64, is_clean: bool) {
-        let Transactions { cleanups, records, scheduler, .. } = &mut self.transactions;
-        scheduler.is_due |= cleanups.has_backlog();
-        cleanups.awaited_keys -= 1;
-        let entry = cleanups.entries.get_mut(&number).expect("an entry awaits its keys");
-        entry.keys -= 1;
-        if !is_clean && !mutated(Mutation::EntryDroppedEarly) {
-            entry.removal = None;
-        }
-        if entry.keys == 0
-            && let Some(Entry { id, removal: Some(removal), .. }) = cleanups.entries.remove(&number)
-        {
-            records.request(core, id, removal);
         }
     }
 }

@@ -18,8 +18,8 @@ use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::{BatchId, CommitRecord};
 use annulus_object::{Actor, Clock, Dot, Write};
 
-use super::TransactionRequest;
 use super::message::Message;
+use super::{TransactionRequest, Transactions};
 use crate::commands::consistency::ClientOptions;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -206,8 +206,10 @@ impl<D: Disk> Execution<D> {
     ) {
         match answer {
             Answer::Found { object, .. } => self.write_record(core, partition, token, effects.bytes(object)),
-            Answer::Written { .. } | Answer::WrittenBeside { .. } => self.on_record_chosen(core, partition),
-            Answer::Failed(failure) => self.on_record_failed(core, partition, *failure),
+            Answer::Written { .. } | Answer::WrittenBeside { .. } => {
+                self.transactions.on_record_chosen(core, partition)
+            }
+            Answer::Failed(failure) => self.transactions.on_record_failed(core, partition, *failure),
         }
     }
 
@@ -221,7 +223,7 @@ impl<D: Disk> Execution<D> {
         if stored == Some(None) {
             // A newer version has written it.
             self.tell(core, Event::Release { claim, hash: key.hash });
-            return self.on_record_failed(core, partition, Failure::NotCoordinating);
+            return self.transactions.on_record_failed(core, partition, Failure::NotCoordinating);
         }
         let mut record = decision::open(stored.flatten(), horizon);
         let mut context = object.context();
@@ -238,7 +240,7 @@ impl<D: Disk> Execution<D> {
         };
         if mutated(Mutation::OutcomeFromQuorumRead) && register.written.iter().all(is_listed) {
             self.tell(core, Event::Release { claim, hash: key.hash });
-            return self.on_record_chosen(core, partition);
+            return self.transactions.on_record_chosen(core, partition);
         }
         let encoded = record.encode();
         let token = self.operations.begin_transaction(core, &key, TransactionRequest::CommitRecord(partition));
@@ -246,9 +248,11 @@ impl<D: Disk> Execution<D> {
         let put = Put { context: Some(&context), quorum: majority_quorum(core, partition), ..put };
         self.tell_with(core, Event::ClaimedPut { claim, put }, RequestOptions::HAS_RECEIPT);
     }
+}
 
+impl Transactions {
     fn on_record_chosen(&mut self, core: &mut Core, partition: u16) {
-        let records = &mut self.transactions.records;
+        let records = &mut self.records;
         records.is_due = true;
         records.of(partition).has_round = false;
         for (request, sequel) in std::mem::take(&mut records.of(partition).written) {
@@ -264,13 +268,13 @@ impl<D: Disk> Execution<D> {
     /// After a failed commit the next batch tries another record, because this one may be full or cut off.
     fn send_record_result(&mut self, message: Message) {
         if matches!(message, Message::Decided { decision, .. } if decision != Some(Decision::Committed)) {
-            self.transactions.records.preferred += 1;
+            self.records.preferred += 1;
         }
-        self.transactions.mailbox.send_to_self(message);
+        self.mailbox.send_to_self(message);
     }
 
     fn on_record_failed(&mut self, core: &mut Core, partition: u16, failure: Failure) {
-        let register = self.transactions.records.of(partition);
+        let register = self.records.of(partition);
         register.has_round = false;
         register.retry_us = core.now_us() + core.next_random() % RETRY_US;
         for (mut request, _) in register.written.drain(..) {

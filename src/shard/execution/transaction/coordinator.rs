@@ -23,7 +23,7 @@ use super::locks::{Grant, LockRequest};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::two_phase::Votes;
-use super::{LongPass, TransactionEvent, refusal};
+use super::{LongPass, TransactionEvent, Transactions, refusal};
 use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
@@ -316,45 +316,13 @@ impl Batches {
 }
 
 impl<D: Disk> Execution<D> {
-    pub(super) fn send_to_participant(&mut self, core: &Core, key: &Key<'_>, message: Message) {
-        self.transactions.mailbox.send(core.map.core_of(key.partition), message);
-    }
-
-    pub(super) fn send_unlock(&mut self, core: &Core, key: &Key<'_>, tree: Option<Box<OpenTree>>) {
-        self.send_to_participant(core, key, Message::Unlock { hash: key.hash, tree });
-    }
-
-    pub(super) fn on_locked(&mut self, core: &Core, number: u64, key: &Key<'_>, grant: Result<Box<Grant>, Refusal>) {
-        let Some(batch) = self.transactions.batches.locking(number) else {
-            if let Ok(grant) = grant {
-                self.send_unlock(core, key, grant.key.source.tree);
-            }
-            return;
-        };
-        let attempt = &mut batch.attempt;
-        attempt.progress_us = core.now_us();
-        if let Err(refusal) = &grant {
-            attempt.locks.on_answer(key.hash, false);
-            if refusal.kind == RefusalKind::NoQuorum {
-                attempt.fails_fast = true;
-                batch.unavailable.insert(key.hash, refusal.clone());
-            }
-        }
-        if let Ok(grant) = &grant {
-            // A node that has no copy of the key learns its size only now.
-            batch.memory.try_add_record(key.hash, grant.bytes);
-        }
-        let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
-        batch.workspace().insert(key.bytes, locked);
-    }
-
     pub(super) fn advance_batches(&mut self, core: &mut Core) {
         for number in std::mem::take(&mut self.transactions.batches.due) {
             let Some(mut batch) = self.transactions.batches.all.remove(&number) else { continue };
             if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us()) {
                 let mut pops = batch.members.iter().map(|member| &member.transaction).filter(|it| it.is_pop);
                 if pops.any(|pop| core.node.abandoned_pops.contains(pop.asker.client)) {
-                    self.split_batch(core, batch, &refusal(RefusalKind::Other, blocking::RESERVED));
+                    self.transactions.split_batch(core, batch, &refusal(RefusalKind::Other, blocking::RESERVED));
                     continue;
                 }
                 if self.transactions.local.try_enter(core) {
@@ -382,7 +350,7 @@ impl<D: Disk> Execution<D> {
                 return self.commit_batch(core, batch);
             }
             let key = batch.attempt.keys[&hash].clone();
-            self.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
+            self.transactions.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
         }
         let is_too_large = batch.attempt.copied_bytes > COPIED_BYTES_MAX;
         if !is_too_large && !batch.attempt.locks.is_complete() {
@@ -392,10 +360,10 @@ impl<D: Disk> Execution<D> {
         } else if has_ended {
             self.commit_batch(core, batch);
         } else if is_too_large {
-            self.unlock_all(core, &mut batch, Phase::Committing);
-            self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
+            self.transactions.unlock_all(core, &mut batch, Phase::Committing);
+            self.transactions.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
         } else {
-            self.unlock_all(core, &mut batch, Phase::Committing);
+            self.transactions.unlock_all(core, &mut batch, Phase::Committing);
             self.on_shortage(core, batch);
         }
     }
@@ -408,7 +376,7 @@ impl<D: Disk> Execution<D> {
             // Key by key, a command that combines its keys would need even more.
             let combines = matches!(&first.statements[..], [only] if only.row.route == Route::SeveralKeys);
             let kind = if combines { RefusalKind::Other } else { RefusalKind::Limit };
-            return self.split_batch(core, batch, &refusal(kind, NEVER_FITS));
+            return self.transactions.split_batch(core, batch, &refusal(kind, NEVER_FITS));
         };
         let client = first.asker.client;
         drop(batch.memory.close());
@@ -417,13 +385,6 @@ impl<D: Disk> Execution<D> {
         let waiter = MemoryWaiter::Transactions(batch.number);
         self.transactions.batches.keep(batch);
         self.await_memory(core, waiter, client, Place::Slot(0), bytes);
-    }
-
-    pub(in crate::shard::execution) fn on_batch_memory(&mut self, core: &Core, number: u64, reservation: Reservation) {
-        let mut batch = self.transactions.batches.take(number);
-        core.node.abandoned_pops.on_resumed(batch.members.iter().map(|member| member.transaction.asker.client));
-        batch.memory = BatchMemory::new(core, batch.members.len(), Some(reservation));
-        self.transactions.batches.restart(batch, 0);
     }
 
     fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
@@ -494,7 +455,7 @@ impl<D: Disk> Execution<D> {
             return self.commit_batch(core, batch);
         };
         if let Some((database, pattern)) = needs.listing {
-            self.unlock_all(core, &mut batch, Phase::Listing(database, pattern.clone()));
+            self.transactions.unlock_all(core, &mut batch, Phase::Listing(database, pattern.clone()));
             drop(batch.memory.close());
             batch.trace(core, "list");
             self.transactions.mailbox.send_to_self(Message::Event(TransactionEvent::List {
@@ -519,7 +480,11 @@ impl<D: Disk> Execution<D> {
             } else {
                 batch.attempt.fetches += 1;
             }
-            self.send_to_participant(core, &key, Message::Fetch { hash: key.hash, tree, memory: batch.memory.clone() });
+            self.transactions.send_to_participant(
+                core,
+                &key,
+                Message::Fetch { hash: key.hash, tree, memory: batch.memory.clone() },
+            );
         }
         for name in &needs.keys {
             batch.attempt.want(&key_of(core, name));
@@ -531,44 +496,19 @@ impl<D: Disk> Execution<D> {
         self.transactions.batches.keep(batch);
     }
 
-    pub(super) fn on_listed(&mut self, core: &mut Core, number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
-        let mut batch = self.transactions.batches.take(number);
-        let Phase::Listing(database, pattern) = &batch.phase else { unreachable!("the batch has asked for it") };
-        let refusal = match keys {
-            Ok(_) if batch.listings.len() >= LISTINGS_MAX => refusal(RefusalKind::Limit, TOO_MANY_LISTINGS),
-            Ok(keys) => {
-                batch.listings.push((*database, pattern.clone(), keys.into()));
-                return self.transactions.batches.restart(batch, 0);
-            }
-            Err(reply) => Refusal { kind: RefusalKind::Other, reply },
-        };
-        self.transactions.scheduler.put_back(batch.members.split_off(1));
-        self.end_batch(core, *batch, Some(&Ending::Refused(refusal)));
-    }
-
-    fn unlock_all(&mut self, core: &Core, batch: &mut TransactionBatch, next: Phase) {
-        self.discard_results(core, batch.take_workspace(next).finish().1);
-    }
-
-    fn discard_results(&mut self, core: &Core, results: Vec<KeyResult>) {
-        for KeyResult { name, tree, .. } in results {
-            self.send_unlock(core, &key_of(core, &name), tree);
-        }
-    }
-
     /// Commits the transactions that have ended, and returns the others to the scheduler.
     fn commit_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
         let attempt = &batch.attempt;
         // The cores of a node learn of its first peer one by one.
         let has_joined = if core.cluster.is_standalone() { attempt.has_paxos_lock } else { attempt.has_local_lock };
         if has_joined || attempt.has_expired_key() && !batch.tolerates_races(core) {
-            self.unlock_all(core, &mut batch, Phase::Committing);
-            return self.retry_batch(core, batch, None);
+            self.transactions.unlock_all(core, &mut batch, Phase::Committing);
+            return self.transactions.retry_batch(core, batch, None);
         }
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
         if !batch.memory.try_add_replies(endings.iter().map(reply_bytes).sum()) {
-            self.discard_results(core, results);
+            self.transactions.discard_results(core, results);
             return self.on_shortage(core, batch);
         }
         self.transactions.scheduler.put_back(batch.members.split_off(endings.len()));
@@ -584,27 +524,93 @@ impl<D: Disk> Execution<D> {
             if !result.readers.is_empty() || noloop_writer.is_some() {
                 let readers = std::mem::take(&mut result.readers);
                 let is_written = result.usage == KeyUse::Written;
-                self.send_to_participant(
+                self.transactions.send_to_participant(
                     core,
                     &key,
                     Message::Track { hash: key.hash, readers, is_written, noloop_writer },
                 );
             }
             match result.usage {
-                KeyUse::Unused => self.send_unlock(core, &key, result.tree),
-                KeyUse::Read if falls_back => self.send_unlock(core, &key, result.tree),
+                KeyUse::Unused => self.transactions.send_unlock(core, &key, result.tree),
+                KeyUse::Read if falls_back => self.transactions.send_unlock(core, &key, result.tree),
                 KeyUse::Read | KeyUse::Written => used.push((OwnedKey::of(&key), result)),
             }
         }
         if used.is_empty() {
-            self.end_batch(core, *batch, None);
+            self.transactions.end_batch(core, *batch, None);
         } else if core.cluster.is_standalone() {
             batch.trace(core, "commit");
             let own = BatchRef { core: core.number, number: batch.number };
             self.transactions.batches.keep(batch);
-            self.commit_locally(core, own, used);
+            self.transactions.commit_locally(core, own, used);
         } else {
             self.begin_voting(core, batch, used);
+        }
+    }
+}
+
+impl Transactions {
+    pub(super) fn send_to_participant(&mut self, core: &Core, key: &Key<'_>, message: Message) {
+        self.mailbox.send(core.map.core_of(key.partition), message);
+    }
+
+    pub(super) fn send_unlock(&mut self, core: &Core, key: &Key<'_>, tree: Option<Box<OpenTree>>) {
+        self.send_to_participant(core, key, Message::Unlock { hash: key.hash, tree });
+    }
+
+    pub(super) fn on_locked(&mut self, core: &Core, number: u64, key: &Key<'_>, grant: Result<Box<Grant>, Refusal>) {
+        let Some(batch) = self.batches.locking(number) else {
+            if let Ok(grant) = grant {
+                self.send_unlock(core, key, grant.key.source.tree);
+            }
+            return;
+        };
+        let attempt = &mut batch.attempt;
+        attempt.progress_us = core.now_us();
+        if let Err(refusal) = &grant {
+            attempt.locks.on_answer(key.hash, false);
+            if refusal.kind == RefusalKind::NoQuorum {
+                attempt.fails_fast = true;
+                batch.unavailable.insert(key.hash, refusal.clone());
+            }
+        }
+        if let Ok(grant) = &grant {
+            // A node that has no copy of the key learns its size only now.
+            batch.memory.try_add_record(key.hash, grant.bytes);
+        }
+        let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
+        batch.workspace().insert(key.bytes, locked);
+    }
+
+    pub(in crate::shard::execution) fn on_batch_memory(&mut self, core: &Core, number: u64, reservation: Reservation) {
+        let mut batch = self.batches.take(number);
+        core.node.abandoned_pops.on_resumed(batch.members.iter().map(|member| member.transaction.asker.client));
+        batch.memory = BatchMemory::new(core, batch.members.len(), Some(reservation));
+        self.batches.restart(batch, 0);
+    }
+
+    pub(super) fn on_listed(&mut self, core: &mut Core, number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
+        let mut batch = self.batches.take(number);
+        let Phase::Listing(database, pattern) = &batch.phase else { unreachable!("the batch has asked for it") };
+        let refusal = match keys {
+            Ok(_) if batch.listings.len() >= LISTINGS_MAX => refusal(RefusalKind::Limit, TOO_MANY_LISTINGS),
+            Ok(keys) => {
+                batch.listings.push((*database, pattern.clone(), keys.into()));
+                return self.batches.restart(batch, 0);
+            }
+            Err(reply) => Refusal { kind: RefusalKind::Other, reply },
+        };
+        self.scheduler.put_back(batch.members.split_off(1));
+        self.end_batch(core, *batch, Some(&Ending::Refused(refusal)));
+    }
+
+    fn unlock_all(&mut self, core: &Core, batch: &mut TransactionBatch, next: Phase) {
+        self.discard_results(core, batch.take_workspace(next).finish().1);
+    }
+
+    fn discard_results(&mut self, core: &Core, results: Vec<KeyResult>) {
+        for KeyResult { name, tree, .. } in results {
+            self.send_unlock(core, &key_of(core, &name), tree);
         }
     }
 
@@ -623,7 +629,7 @@ impl<D: Disk> Execution<D> {
         let delay_us = if batch.aborts == 0 { 0 } else { core.next_random() % (BACKOFF_US << batch.aborts.min(5)) };
         batch.aborts += 1;
         batch.trace(core, "retry");
-        self.transactions.batches.restart(batch, core.now_us() + delay_us);
+        self.batches.restart(batch, core.now_us() + delay_us);
     }
 
     /// Repeats the first half of such a batch, so that only a transaction that is at fault gets the refusal.
@@ -631,25 +637,25 @@ impl<D: Disk> Execution<D> {
         if batch.members.len() == 1 {
             return self.end_batch(core, *batch, Some(&Ending::Refused(refusal.clone())));
         }
-        self.transactions.scheduler.put_back(batch.members.split_off(batch.members.len() / 2));
+        self.scheduler.put_back(batch.members.split_off(batch.members.len() / 2));
         batch.attempt.keys.clear();
         drop(batch.memory.close());
-        self.transactions.batches.restart(batch, 0);
+        self.batches.restart(batch, 0);
     }
 
     /// Lets the next batch with the same keys or clients begin, while this one waits for the disk.
     pub(super) fn on_batch_released(&mut self, number: u64) {
-        let batch = self.transactions.batches.all.get_mut(&number).expect("a batch awaits its commit");
-        self.transactions.scheduler.release(&std::mem::take(&mut batch.resources));
+        let batch = self.batches.all.get_mut(&number).expect("a batch awaits its commit");
+        self.scheduler.release(&std::mem::take(&mut batch.resources));
     }
 
     pub(super) fn end_batch(&mut self, core: &mut Core, batch: TransactionBatch, failure: Option<&Ending>) {
         let mut endings = batch.attempt.endings.into_iter();
         for member in batch.members {
             let ending = failure.cloned().or_else(|| endings.next()).expect("a committed transaction has ended");
-            self.transactions.end(core, member, ending);
+            self.end(core, member, ending);
         }
         core.reservations.answered.extend(batch.memory.close().map(|reservation| (core.number, reservation)));
-        self.transactions.scheduler.release(&batch.resources);
+        self.scheduler.release(&batch.resources);
     }
 }

@@ -174,7 +174,7 @@ impl<D: Disk> Execution<D> {
         self.on_key_rewritten(core, hash);
         let has_unread = beside.is_some_and(|newest| !ReadObject::new(&held.object, held.read_ms).covers(newest));
         if has_unread {
-            self.clean_after(&mut held.round);
+            self.tasks.clean_after(&mut held.round);
         }
         if mutated(Mutation::ImageCheckpointedEarly) {
             self.transactions.cleanups.defer_checkpoint(&mut held.round, dot);

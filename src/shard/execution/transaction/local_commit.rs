@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use annulus_engine::{self as engine, Disk, Redo, RedoError, WriteBatch};
 
+use super::Transactions;
 use super::message::{BatchRef, Message};
 use crate::commands::data;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, Refusal, RefusalKind};
@@ -82,33 +83,14 @@ impl LocalCommits {
 }
 
 impl<D: Disk> Execution<D> {
-    /// `keys` are those that the batch has read or written. All are locked.
-    pub(super) fn commit_locally(&mut self, core: &Core, batch: BatchRef, keys: Vec<(OwnedKey, KeyResult)>) {
-        let is_read_only = keys.iter().all(|(_, result)| result.usage != KeyUse::Written);
-        let mut by_core: BTreeMap<u16, Vec<_>> = BTreeMap::new();
-        let share = keys.len().div_ceil(core.map.cores().into());
-        for key in keys {
-            let owner = core.map.core_of(key.0.borrow().partition);
-            by_core.entry(owner).or_insert_with(|| Vec::with_capacity(share)).push(key);
-        }
-        let cores = by_core.len();
-        let coordination = Coordination { missing_votes: cores, unfinished: cores, ..Coordination::default() };
-        self.transactions.local.coordinated.insert(batch.number, coordination);
-        for (to, keys) in by_core {
-            self.send_local(to, LocalMessage::Prepare { batch, keys, is_one_phase: is_read_only || cores == 1 });
-        }
-    }
-
-    fn send_local(&mut self, to: u16, message: LocalMessage) {
-        self.transactions.mailbox.send(to, Message::Local(message));
-    }
-
     pub(super) fn on_local_message(&mut self, core: &mut Core, answers: &mut impl Answers, message: LocalMessage) {
         match message {
             LocalMessage::Prepare { batch, keys, is_one_phase } => self.begin_part(core, batch, keys, is_one_phase),
             LocalMessage::Voted { number, from, vote } => self.on_local_vote(core, number, from, vote),
             LocalMessage::Finish { batch, decision } => self.finish_part(core, answers, batch, decision),
-            LocalMessage::Finished { number, has_failed } => self.on_part_finished(core, number, has_failed),
+            LocalMessage::Finished { number, has_failed } => {
+                self.transactions.on_part_finished(core, number, has_failed)
+            }
         }
     }
 
@@ -136,8 +118,8 @@ impl<D: Disk> Execution<D> {
             return;
         }
         match (coordination.failure.clone(), std::mem::take(&mut coordination.records)) {
-            (Some(failure), _) => self.decide_locally(core, number, &Err(failure)),
-            (None, records) if records.is_empty() => self.decide_locally(core, number, &Ok(None)),
+            (Some(failure), _) => self.transactions.decide_locally(core, number, &Err(failure)),
+            (None, records) if records.is_empty() => self.transactions.decide_locally(core, number, &Ok(None)),
             (None, records) => {
                 self.engine_mut().log_redo(number, records, core.now.unix_ms);
                 self.local.has_unlogged = true;
@@ -152,12 +134,35 @@ impl<D: Disk> Execution<D> {
                 RedoError::Refused(refusal) => Failure::Refused(refusal),
                 _ => Failure::InDoubt,
             });
-            self.decide_locally(core, number, &decision);
+            self.transactions.decide_locally(core, number, &decision);
+        }
+    }
+}
+
+impl Transactions {
+    /// `keys` are those that the batch has read or written. All are locked.
+    pub(super) fn commit_locally(&mut self, core: &Core, batch: BatchRef, keys: Vec<(OwnedKey, KeyResult)>) {
+        let is_read_only = keys.iter().all(|(_, result)| result.usage != KeyUse::Written);
+        let mut by_core: BTreeMap<u16, Vec<_>> = BTreeMap::new();
+        let share = keys.len().div_ceil(core.map.cores().into());
+        for key in keys {
+            let owner = core.map.core_of(key.0.borrow().partition);
+            by_core.entry(owner).or_insert_with(|| Vec::with_capacity(share)).push(key);
+        }
+        let cores = by_core.len();
+        let coordination = Coordination { missing_votes: cores, unfinished: cores, ..Coordination::default() };
+        self.local.coordinated.insert(batch.number, coordination);
+        for (to, keys) in by_core {
+            self.send_local(to, LocalMessage::Prepare { batch, keys, is_one_phase: is_read_only || cores == 1 });
         }
     }
 
+    fn send_local(&mut self, to: u16, message: LocalMessage) {
+        self.mailbox.send(to, Message::Local(message));
+    }
+
     fn decide_locally(&mut self, core: &Core, number: u64, decision: &Result<Option<Redo>, Failure>) {
-        let coordination = self.transactions.local.coordination(number);
+        let coordination = self.local.coordination(number);
         coordination.failure = decision.as_ref().err().cloned();
         let batch = BatchRef { core: core.number, number };
         for to in std::mem::take(&mut coordination.prepared) {
@@ -169,7 +174,7 @@ impl<D: Disk> Execution<D> {
     }
 
     fn on_part_finished(&mut self, core: &mut Core, number: u64, has_failed: bool) {
-        let coordination = self.transactions.local.coordination(number);
+        let coordination = self.local.coordination(number);
         if has_failed {
             coordination.failure = Some(Failure::InDoubt);
         }
@@ -177,8 +182,8 @@ impl<D: Disk> Execution<D> {
         if coordination.unfinished > 0 {
             return;
         }
-        let batch = self.transactions.batches.take(number);
-        match self.transactions.local.coordinated.remove(&number).and_then(|ended| ended.failure) {
+        let batch = self.batches.take(number);
+        match self.local.coordinated.remove(&number).and_then(|ended| ended.failure) {
             None => self.end_batch(core, *batch, None),
             Some(Failure::Transient) => self.retry_batch(core, batch, None),
             Some(Failure::InDoubt) => self.end_batch(core, *batch, Some(&Ending::InDoubt(FAILED_WRITE.to_vec()))),

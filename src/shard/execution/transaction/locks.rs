@@ -350,7 +350,7 @@ impl<D: Disk> Execution<D> {
             Ok(Ok(grant)) => grant,
             Ok(Err(refusal)) => {
                 self.release(core, &round);
-                self.on_job_failed(&round.tasks[0], refusal);
+                self.transactions.on_job_failed(&round.tasks[0], refusal);
                 return self.tasks.end_batch(hash);
             }
             Err(missing) => return self.postpone_lock(core, answers, round, missing),
@@ -450,7 +450,7 @@ impl<D: Disk> Execution<D> {
         }
         let task = &mut held.round.tasks[0];
         core.start_timing();
-        let prepared = self.prepare_fetch(core, task, &mut tree);
+        let prepared = self.trees.prepare_fetch(core, task, &mut tree);
         let partition = task.target().key.partition;
         task.stops.count_fetch(core);
         self.transactions.locks.keep(held);

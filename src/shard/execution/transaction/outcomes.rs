@@ -13,16 +13,16 @@ use annulus_base::bytes::Reader;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::transaction::decision::{Decision, Outcome};
-use annulus_engine::Disk;
 use annulus_object::value::transaction::{BatchId, Image};
 
+use super::Transactions;
 use super::commit_records::RecordChange;
 use super::message::Message;
 use crate::node::core_map::CoreMap;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
-use crate::shard::execution::{Answers, Execution};
+use crate::shard::execution::Answers;
 
 const CACHED_MAX: usize = 4096;
 const REPEAT_US: u64 = 100_000;
@@ -126,17 +126,16 @@ impl Outcomes {
     }
 }
 
-impl<D: Disk> Execution<D> {
+impl Transactions {
     pub(super) fn on_inquire(&mut self, core: &Core, answers: &mut impl Answers, id: BatchId, origin: u16) {
-        let transactions = &mut self.transactions;
-        if let outcome @ Some(_) = transactions.outcomes.get(id) {
-            return transactions.mailbox.send(origin, Message::Inquired { id, outcome });
+        if let outcome @ Some(_) = self.outcomes.get(id) {
+            return self.mailbox.send(origin, Message::Inquired { id, outcome });
         }
-        let inquiry = transactions.outcomes.inquiries.entry(id).or_insert_with(|| {
+        let inquiry = self.outcomes.inquiries.entry(id).or_insert_with(|| {
             let coordinator = remote_coordinator(core, id);
             match coordinator {
                 Some(peer) => Frame::Inquiry.send(core, answers, peer, id),
-                None => transactions.records.request(core, id, RecordChange::Resolve),
+                None => self.records.request(core, id, RecordChange::Resolve),
             }
             Inquiry { remote: coordinator.map(|_| (core.now_us(), core.now_us())), ..Inquiry::default() }
         });
@@ -150,10 +149,10 @@ impl<D: Disk> Execution<D> {
         id: BatchId,
         outcome: Option<Outcome>,
     ) {
-        self.transactions.outcomes.remember(id, outcome);
-        let Inquiry { cores, peers, .. } = self.transactions.outcomes.inquiries.remove(&id).unwrap_or_default();
+        self.outcomes.remember(id, outcome);
+        let Inquiry { cores, peers, .. } = self.outcomes.inquiries.remove(&id).unwrap_or_default();
         for origin in cores {
-            self.transactions.mailbox.send(origin, Message::Inquired { id, outcome });
+            self.mailbox.send(origin, Message::Inquired { id, outcome });
         }
         for peer in peers {
             Frame::of(outcome).send(core, answers, peer, id);
@@ -170,9 +169,8 @@ impl<D: Disk> Execution<D> {
         let reader = &mut Reader::new(bytes);
         let frame = reader.u8().ok().and_then(|kind| Frame::ALL.into_iter().find(|frame| *frame as u8 == kind));
         let Some((frame, id)) = frame.zip(BatchId::decode(reader)) else { return };
-        let transactions = &mut self.transactions;
-        match (frame, transactions.outcomes.inquiries.get_mut(&id)) {
-            (Frame::Inquiry, None) => Frame::of(transactions.outcomes.get(id)).send(core, answers, peer, id),
+        match (frame, self.outcomes.inquiries.get_mut(&id)) {
+            (Frame::Inquiry, None) => Frame::of(self.outcomes.get(id)).send(core, answers, peer, id),
             (Frame::Inquiry, Some(inquiry)) if inquiry.peers.contains(&peer) => {
                 Frame::Running.send(core, answers, peer, id)
             }
@@ -182,14 +180,14 @@ impl<D: Disk> Execution<D> {
             (Frame::Aborted, Some(_)) => self.on_resolved(core, answers, id, outcome_of(Decision::Aborted)),
             (Frame::Unknown, Some(Inquiry { remote: remote @ Some(_), .. })) => {
                 *remote = None;
-                transactions.records.request(core, id, RecordChange::Resolve);
+                self.records.request(core, id, RecordChange::Resolve);
             }
             _ => {}
         }
     }
 
     pub(super) fn tick_outcomes(&mut self, core: &Core, answers: &mut impl Answers) {
-        for (id, inquiry) in &mut self.transactions.outcomes.inquiries {
+        for (id, inquiry) in &mut self.outcomes.inquiries {
             let Some((asked_us, heard_us)) = &mut inquiry.remote else { continue };
             let is_silent = core.now_us() >= *heard_us + SILENCE_US + 2 * core.round_trip_us;
             match remote_coordinator(core, *id).filter(|_| !is_silent) {
@@ -200,7 +198,7 @@ impl<D: Disk> Execution<D> {
                 }
                 None => {
                     inquiry.remote = None;
-                    self.transactions.records.request(core, *id, RecordChange::Resolve);
+                    self.records.request(core, *id, RecordChange::Resolve);
                 }
             }
         }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_engine::Disk;
 use annulus_object::BuildPassThrough;
 
 use super::message::Message;
@@ -16,7 +15,6 @@ use crate::commands::transaction::{Ending, RefusalKind, Transaction};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::Execution;
 use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::request::client_hash;
 
@@ -162,16 +160,14 @@ impl Transactions {
         let Pending { origin, ticket, timeline, .. } = pending;
         self.mailbox.send(origin, Message::Event(TransactionEvent::Ended { ticket, ending, timeline }));
     }
-}
 
-impl<D: Disk> Execution<D> {
     pub(super) fn schedule_batches(&mut self, core: &mut Core) {
-        while self.transactions.scheduler.is_closed
-            && let Some(pending) = self.transactions.scheduler.waiting.pop_front()
+        while self.scheduler.is_closed
+            && let Some(pending) = self.scheduler.waiting.pop_front()
         {
-            self.transactions.end(core, pending, Ending::Refused(refusal(RefusalKind::Other, SHUTTING_DOWN)));
+            self.end(core, pending, Ending::Refused(refusal(RefusalKind::Other, SHUTTING_DOWN)));
         }
-        let Transactions { scheduler, batches, cleanups, .. } = &mut self.transactions;
+        let Self { scheduler, batches, cleanups, .. } = self;
         if !std::mem::take(&mut scheduler.is_due) || scheduler.is_paused || cleanups.has_backlog() {
             return;
         }

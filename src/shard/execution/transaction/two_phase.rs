@@ -15,7 +15,7 @@ use super::coordinator::{Phase, STRICT_ATTEMPTS, TransactionBatch};
 use super::intents::Vote;
 use super::message::Message;
 use super::outcomes::outcome_of;
-use super::{refusal, refusal_of};
+use super::{Transactions, refusal, refusal_of};
 use crate::bugs;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
@@ -104,7 +104,7 @@ impl<D: Disk> Execution<D> {
             let declared = &batch.members[0].transaction.keys;
             for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
             {
-                self.send_unlock(core, &key.borrow(), result.tree);
+                self.transactions.send_unlock(core, &key.borrow(), result.tree);
             }
         }
         let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
@@ -120,11 +120,13 @@ impl<D: Disk> Execution<D> {
         batch.phase =
             Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");
-        self.continue_voting(core, batch);
+        self.transactions.continue_voting(core, batch);
     }
+}
 
+impl Transactions {
     pub(super) fn on_voted(&mut self, core: &mut Core, number: u64, hash: u128, vote: Vote) {
-        let mut batch = self.transactions.batches.take(number);
+        let mut batch = self.batches.take(number);
         let tolerates_races = batch.tolerates_races(core);
         let votes = votes_of(&mut batch.phase);
         let is_strict = !tolerates_races || votes.watched.contains(&hash);
@@ -161,15 +163,15 @@ impl<D: Disk> Execution<D> {
             Some(id) => {
                 let keys = votes.intents.iter().map(|key| key.borrow().bytes.to_vec()).collect();
                 let commit = RecordChange::Commit { number: batch.number, keys };
-                self.transactions.records.request(core, id, commit);
+                self.records.request(core, id, commit);
                 batch.trace(core, "commit");
             }
         }
-        self.transactions.batches.keep(batch);
+        self.batches.keep(batch);
     }
 
     pub(super) fn on_decided(&mut self, core: &mut Core, number: u64, decision: Option<Decision>) {
-        let mut batch = self.transactions.batches.take(number);
+        let mut batch = self.batches.take(number);
         votes_of(&mut batch.phase).veto = decision.is_none().then_some(Veto::Failed(Failure::NoReplicas));
         self.decide(core, batch, decision.unwrap_or(Decision::Aborted));
     }
@@ -177,14 +179,14 @@ impl<D: Disk> Execution<D> {
     fn decide(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, decision: Decision) {
         let votes = votes_of(&mut batch.phase);
         if let Some(id) = votes.id {
-            self.transactions.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
+            self.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
             for key in votes.intents.iter().map(OwnedKey::borrow) {
                 self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision });
             }
             if decision == Decision::Committed && !votes.intents.is_empty() {
                 let keys = votes.intents.len();
                 let memory = batch.memory.close();
-                self.transactions.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
+                self.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
             }
         }
         match (decision, votes.veto) {

@@ -344,7 +344,7 @@ impl<D: Disk> Execution<D> {
             idle_us < KEPT_US || state.delay_us.is_some()
         });
         for owner in idle {
-            self.propose_job(core, owner.borrow(), Job::Checkpoint);
+            self.tasks.propose_job(core, owner.borrow(), Job::Checkpoint);
         }
         self.renew_anchors(core);
     }

@@ -11,6 +11,7 @@ use annulus_engine::{Disk, Engine, Found, Key};
 use annulus_object::ObjectView;
 use annulus_object::value::tree::{InternalName, Missing, PageId, Tree, page_version};
 
+use super::Trees;
 use super::records::{Readers, Requester};
 use crate::commands::backup::PageDump;
 use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
@@ -107,11 +108,6 @@ pub(super) fn supply_from_memory<D: Disk>(engine: &mut Engine<D>, key: &Key<'_>,
 }
 
 impl<D: Disk> Execution<D> {
-    /// The most memory that one command may take for the pages that it loads.
-    pub(in crate::shard::execution) fn loaded_bytes_max(&self) -> usize {
-        self.trees.loaded_bytes_max
-    }
-
     /// Fetches the pages that a tree lacks, gives it to the key's task queue, and schedules the next batch.
     pub(in crate::shard::execution) fn fetch(
         &mut self,
@@ -153,7 +149,7 @@ impl<D: Disk> Execution<D> {
     }
 
     fn continue_fetch(&mut self, core: &mut Core, hash: u128) {
-        let bytes_max = self.loaded_bytes_max();
+        let bytes_max = self.trees.loaded_bytes_max();
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
         let bytes = fetch.memory_bytes();
         let is_full = bytes > bytes_max || !fetch.account.try_reserve(core, hash, bytes);
@@ -252,5 +248,12 @@ impl<D: Disk> Execution<D> {
         }
         fetch.reads -= 1;
         self.continue_fetch(core, hash);
+    }
+}
+
+impl Trees {
+    /// The most memory that one command may take for the pages that it loads.
+    pub(in crate::shard::execution) fn loaded_bytes_max(&self) -> usize {
+        self.loaded_bytes_max
     }
 }

@@ -3,10 +3,11 @@
 
 use std::collections::VecDeque;
 
-use annulus_engine::{Commit, Disk};
+use annulus_engine::Commit;
 use annulus_net::resp::Protocol;
 use annulus_object::value::field_expiry::Field;
 
+use super::Trees;
 use crate::commands::call::ReplyWriter;
 use crate::commands::elements::End;
 use crate::commands::paged::{LongReply, OpenTree};
@@ -14,7 +15,7 @@ use crate::shard::core::Core;
 use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::Missing;
 use crate::shard::execution::request::{Reply, ReplyTo, Request};
-use crate::shard::execution::{Answers, Execution, FAILED_WRITE};
+use crate::shard::execution::{Answers, FAILED_WRITE};
 
 /// The most bytes by which an element is longer in a reply than in its page.
 const FRAMING_BYTES_MAX: usize = 48;
@@ -84,16 +85,16 @@ impl UnfinishedReply {
     }
 }
 
-impl<D: Disk> Execution<D> {
+impl Trees {
     pub(in crate::shard::execution) fn finish_in_steps(&mut self, reply: UnfinishedReply) {
-        self.trees.long_replies.push_back(reply);
+        self.long_replies.push_back(reply);
     }
 
     pub(super) fn continue_long_replies(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        let Some(mut first) = self.trees.long_replies.pop_front_if(|first| first.after.is_none()) else { return };
+        let Some(mut first) = self.long_replies.pop_front_if(|first| first.after.is_none()) else { return };
         first.step();
         if !first.rest.ranks.is_empty() {
-            return self.trees.long_replies.push_front(first);
+            return self.long_replies.push_front(first);
         }
         let mut reply = first.rest.reply;
         answers.answer(core, first.to, |_, out| {
@@ -104,6 +105,6 @@ impl<D: Disk> Execution<D> {
             }
             Reply::Ready
         });
-        self.trees.cache.put(first.hash, first.open);
+        self.cache.put(first.hash, first.open);
     }
 }

@@ -17,6 +17,7 @@ use annulus_object::value::tree::{Anchor, PageId, PageWrite, VisitId, page_versi
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
+use super::Trees;
 use super::checkpoint::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -303,7 +304,7 @@ impl<D: Disk> Execution<D> {
             if let Some((requester, clock)) = records.ended.pop_front() {
                 match requester {
                     Requester::Checkpoint(id) => self.on_checkpoint_write(core, id, clock.is_some()),
-                    Requester::Sweep(anchor) => self.on_sweep_write(core, anchor, clock),
+                    Requester::Sweep(anchor) => self.trees.on_sweep_write(core, anchor, clock),
                     Requester::Fetch(..) | Requester::Verification(..) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
@@ -456,7 +457,7 @@ impl<D: Disk> Execution<D> {
             (decision, _) => {
                 let clock = matches!(decision, Decision::Keep).then(|| object.highest());
                 self.tell(core, Event::Release { claim: proposer, hash: key.hash });
-                return self.end_record_round(&operation, clock);
+                return self.trees.end_record_round(&operation, clock);
             }
         };
         // The write gets a dot above its root's. A tombstone that covers more than it has read stays until the GC
@@ -500,12 +501,14 @@ impl<D: Disk> Execution<D> {
             records.end_round(operation.key.hash);
             records.queue_write(operation);
         } else {
-            self.end_record_round(&operation, clock);
+            self.trees.end_record_round(&operation, clock);
         }
     }
+}
 
+impl Trees {
     fn end_record_round(&mut self, operation: &RecordOperation, clock: Option<Clock>) {
-        let records = &mut self.trees.records;
+        let records = &mut self.records;
         records.end_round(operation.key.hash);
         records.ended.push_back((operation.requester, clock));
     }

@@ -27,6 +27,7 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{self, Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
 
+use super::Trees;
 use super::checkpoint::{DRAIN_US, RENEWAL_US};
 use super::records::{Readers, Requester, Update};
 use crate::node::telemetry::metrics::Metric;
@@ -318,7 +319,7 @@ impl<D: Disk> Execution<D> {
             if sweep.has_expired_fields(core) && !self.tasks.expiring.contains(&sweep.owner.hash) {
                 let owner = sweep.owner.clone();
                 sweeper.revisits.insert(id);
-                self.propose_job(core, owner.borrow(), Job::ExpireFields);
+                self.tasks.propose_job(core, owner.borrow(), Job::ExpireFields);
             }
             return;
         }
@@ -332,9 +333,9 @@ impl<D: Disk> Execution<D> {
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));
         } else if mutated(Mutation::SweepWithoutFence) {
-            self.on_fenced(core, id);
+            self.trees.on_fenced(core, id);
         } else {
-            self.propose_job(core, owner.borrow(), Job::Fence(id, tree));
+            self.tasks.propose_job(core, owner.borrow(), Job::Fence(id, tree));
         }
     }
 
@@ -342,37 +343,6 @@ impl<D: Disk> Execution<D> {
     /// siblings that a client has yet to see.
     pub(in crate::shard::execution) fn is_fence(tree: TreeId, object: &ReadObject<'_>) -> bool {
         !object.shown().is_some_and(|shown| is_root_of(tree, &shown)) && !object.is_folded() && !object.has_rivals()
-    }
-
-    /// Counts a fence that has succeeded.
-    pub(in crate::shard::execution) fn on_fenced(&mut self, core: &Core, id: AnchorId) {
-        let sweep = self.trees.sweeper.sweeps.get_mut(&id);
-        if let Some(sweep) = sweep.filter(|sweep| core.now_us() >= sweep.fenced_us + CYCLE_US) {
-            sweep.fenced_us = core.now_us();
-            sweep.fences = (sweep.fences + 1).min(FENCES);
-        }
-    }
-
-    /// Handles the end of a delete or a commit: its clock, or `None` after a failure.
-    pub(super) fn on_sweep_write(&mut self, core: &mut Core, id: AnchorId, clock: Option<Clock>) {
-        let sweeper = &mut self.trees.sweeper;
-        let sweep = sweeper.of(id);
-        sweep.writes -= usize::from(sweep.phase != Phase::Commit);
-        match sweep.phase {
-            Phase::Pages { .. } => {
-                sweep.has_failed |= clock.is_none();
-                core.counts.add(Metric::PagesFreed, u64::from(clock.is_some()));
-                if sweep.writes == 0 {
-                    sweeper.due.push_back(id);
-                }
-                return;
-            }
-            Phase::Commit => sweep.fences = if clock.is_some() { sweep.fences + 1 } else { 0 },
-            Phase::Marker => sweep.marker = clock,
-            Phase::DeleteAnchor => core.counts.add(Metric::TreesFreed, u64::from(clock.is_some())),
-            Phase::Idle | Phase::ReadOwner | Phase::ReadAnchor => unreachable!("the sweep has no write in flight"),
-        }
-        sweeper.enter(id, Phase::Idle);
     }
 
     /// Takes the next step of one pass over a dead tree's pages.
@@ -407,5 +377,38 @@ impl<D: Disk> Execution<D> {
         if deletes == 0 {
             self.trees.sweeper.due.push_back(id);
         }
+    }
+}
+
+impl Trees {
+    /// Counts a fence that has succeeded.
+    pub(in crate::shard::execution) fn on_fenced(&mut self, core: &Core, id: AnchorId) {
+        let sweep = self.sweeper.sweeps.get_mut(&id);
+        if let Some(sweep) = sweep.filter(|sweep| core.now_us() >= sweep.fenced_us + CYCLE_US) {
+            sweep.fenced_us = core.now_us();
+            sweep.fences = (sweep.fences + 1).min(FENCES);
+        }
+    }
+
+    /// Handles the end of a delete or a commit: its clock, or `None` after a failure.
+    pub(super) fn on_sweep_write(&mut self, core: &mut Core, id: AnchorId, clock: Option<Clock>) {
+        let sweeper = &mut self.sweeper;
+        let sweep = sweeper.of(id);
+        sweep.writes -= usize::from(sweep.phase != Phase::Commit);
+        match sweep.phase {
+            Phase::Pages { .. } => {
+                sweep.has_failed |= clock.is_none();
+                core.counts.add(Metric::PagesFreed, u64::from(clock.is_some()));
+                if sweep.writes == 0 {
+                    sweeper.due.push_back(id);
+                }
+                return;
+            }
+            Phase::Commit => sweep.fences = if clock.is_some() { sweep.fences + 1 } else { 0 },
+            Phase::Marker => sweep.marker = clock,
+            Phase::DeleteAnchor => core.counts.add(Metric::TreesFreed, u64::from(clock.is_some())),
+            Phase::Idle | Phase::ReadOwner | Phase::ReadAnchor => unreachable!("the sweep has no write in flight"),
+        }
+        sweeper.enter(id, Phase::Idle);
     }
 }

@@ -178,7 +178,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.submitted_bytes += bytes;
         self.routing.submitted.entry(requester.index).or_default().push_back(number);
         let transaction = Arc::new(transaction);
-        self.execution.submit(self.core, requester.coordinator, Arc::clone(&transaction), number.into());
+        self.execution.transactions.submit(self.core, requester.coordinator, Arc::clone(&transaction), number.into());
         self.routing.rounds.get_mut(number).submitted = Some(Box::new(Submitted { transaction, bytes, ended: None }));
     }
 

@@ -239,22 +239,23 @@ impl<D: Disk> Execution<D> {
             Ok(Progress::Prepared(records)) => {
                 self.transactions.local.participant.prepared_bytes += part.bytes();
                 self.transactions.local.participant.prepared.push(part);
-                return self.send_local(batch.core, voted(Ok(Vote::Prepared(records))));
+                return self.transactions.send_local(batch.core, voted(Ok(Vote::Prepared(records))));
             }
             Ok(Progress::Done(dependencies)) => {
                 after = dependencies;
                 self.unlock_part(core, part, true);
-                self.send_local(batch.core, voted(Ok(Vote::Done)));
+                self.transactions.send_local(batch.core, voted(Ok(Vote::Done)));
             }
             Err(failure) => {
                 self.unlock_part(core, part, false);
-                self.send_local(batch.core, voted(Err(failure)));
+                self.transactions.send_local(batch.core, voted(Err(failure)));
             }
         }
         if self.engine().durability() == Durability::Sync && after != Dependencies::default() {
             self.transactions.local.participant.undurable.push((batch, after));
         } else {
-            self.send_local(batch.core, LocalMessage::Finished { number: batch.number, has_failed: false });
+            self.transactions
+                .send_local(batch.core, LocalMessage::Finished { number: batch.number, has_failed: false });
         }
     }
 
@@ -282,7 +283,7 @@ impl<D: Disk> Execution<D> {
             Err(Failure::Transient | Failure::Refused(_)) => {}
         }
         self.unlock_part(core, part, is_committed && !has_failed);
-        self.send_local(batch.core, LocalMessage::Finished { number: batch.number, has_failed });
+        self.transactions.send_local(batch.core, LocalMessage::Finished { number: batch.number, has_failed });
     }
 
     fn unlock_part(&mut self, core: &Core, part: Part, is_applied: bool) {
