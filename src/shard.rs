@@ -267,8 +267,17 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Runs this core's parts of commands that its own clients sent.
+    /// Runs the work that commands have left for a moment in which no client is borrowed.
+    #[inline]
     fn run_due(&mut self) {
+        self.run_own_parts();
+        if self.has_due_job() {
+            self.run_jobs();
+        }
+    }
+
+    /// Runs this core's parts of commands that its own clients sent.
+    fn run_own_parts(&mut self) {
         if !self.routing.has_due() {
             return;
         }
@@ -507,7 +516,6 @@ impl<D: Disk> Shard<D> {
             let (core, execution, mut router) = self.layers();
             execution.take_memory_grants(core, &mut router);
         }
-        self.run_jobs();
         self.routing.expire_pops(self.core.now_us());
         self.commit_open_batches(false);
         self.step_trees();

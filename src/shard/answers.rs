@@ -64,7 +64,7 @@ impl ReplyRouter<'_> {
                     return self.routing.end_round(number, merged.into_parts());
                 }
                 if let Some(job) = core.jobs.take_waiter(gather) {
-                    return job.send(merged.into_parts());
+                    return core.answer_job(job, merged.into_parts());
                 }
                 self.answer(core, merged.to(), |_, out| {
                     merged.finish(out);

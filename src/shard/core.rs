@@ -20,8 +20,9 @@ use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
 use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::Policy;
 
-use super::jobs::Jobs;
-use super::jobs::io::CoreView;
+use super::execution::request::ReplyBytes;
+use super::jobs::io::{CoreView, Gathered};
+use super::jobs::{Jobs, Sender};
 use super::listeners::Listeners;
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
@@ -332,10 +333,14 @@ impl Core {
             hash_key: self.hash_key,
             unix_ms: self.now.unix_ms,
             steady_ns: self.now.steady_ns,
-            precise_us: self.precise_ns() / 1000,
             round_trip_us: self.round_trip_us,
             has_notifications: self.collections.events.is_on(),
         }
+    }
+
+    /// Gives a job the replies that it waits for.
+    pub(super) fn answer_job(&self, job: Sender<Gathered>, replies: Vec<ReplyBytes>) {
+        job.send(Gathered { replies, ended_us: self.precise_ns() / 1000 });
     }
 
     /// Adopts a new cluster view, and returns the previous state.

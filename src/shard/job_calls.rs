@@ -1,4 +1,4 @@
-//! Runs the jobs in each event-loop iteration, and carries out their calls.
+//! Runs the jobs, and carries out their calls.
 //!
 //! Invariant: every call that a job awaits gets one result.
 
@@ -9,7 +9,7 @@ use super::Shard;
 use super::execution::Answers;
 use super::execution::request::{ReplyBytes, ReplyTo};
 use super::jobs::Sender;
-use super::jobs::io::{Call, ErrorReply, Part, Place};
+use super::jobs::io::{Call, ErrorReply, Gathered, Part, Place};
 use super::routing::gather::Gather;
 use super::routing::mesh::RequestFlags;
 use super::routing::peer_parts::BUSY;
@@ -17,7 +17,7 @@ use super::routing::remote::Given;
 use crate::commands::table::Gather as GatherKind;
 use crate::node::shared::admin_request::{AdminRequest, NotDone, Operation};
 
-/// No further job is polled after this time in one iteration.
+/// After this time the jobs that are still ready wait, so that the core can serve its clients.
 const TIME_BUDGET_NS: u64 = 1_000_000;
 
 /// The same error as the reply to several commands.
@@ -28,23 +28,33 @@ fn errors(text: &str, count: usize) -> Vec<ReplyBytes> {
 }
 
 impl<D: Disk> Shard<D> {
+    /// Whether a job can go on.
     #[inline]
+    pub(super) fn has_due_job(&self) -> bool {
+        let core = &self.core;
+        !core.emptyings.is_empty() || core.jobs.next_due_us().is_some_and(|due_us| due_us <= core.now_us())
+    }
+
+    /// Runs the jobs and the commands that they send to this core, until all jobs wait or their time is over.
+    #[inline(never)]
     pub(super) fn run_jobs(&mut self) {
-        let core = &mut self.core;
-        if !core.emptyings.is_empty() {
-            core.emptyings.drain(..).for_each(|job| core.jobs.start(job));
-        }
-        if core.jobs.next_due_us().is_some_and(|due_us| due_us <= core.now_us()) {
-            self.poll_jobs();
+        let stopwatch = self.core.stopwatch;
+        let deadline_ns = stopwatch() + TIME_BUDGET_NS;
+        let has_time = || stopwatch() < deadline_ns;
+        loop {
+            for job in std::mem::take(&mut self.core.emptyings) {
+                self.core.jobs.start(job);
+            }
+            self.core.jobs.run_ready(self.core.view_for_jobs(), has_time);
+            self.carry_out_calls();
+            self.run_own_parts();
+            if !self.has_due_job() || !has_time() {
+                return;
+            }
         }
     }
 
-    #[inline(never)]
-    fn poll_jobs(&mut self) {
-        let view = self.core.view_for_jobs();
-        let stopwatch = self.core.stopwatch;
-        let deadline_ns = stopwatch() + TIME_BUDGET_NS;
-        self.core.jobs.run_ready(view, || stopwatch() >= deadline_ns);
+    fn carry_out_calls(&mut self) {
         while let Some(call) = self.core.jobs.next_call() {
             match call {
                 Call::Send { parts, replies } => self.send_parts(parts, replies),
@@ -62,20 +72,20 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Opens a gather whose replies go to a job, and returns its index.
-    pub(super) fn gather_for_job(&mut self, parts: usize, replies: Sender<Vec<ReplyBytes>>) -> u32 {
+    pub(super) fn gather_for_job(&mut self, parts: usize, replies: Sender<Gathered>) -> u32 {
         let gather = Gather::new(GatherKind::Concat, (ReplyTo::Nobody, Protocol::Resp2), (parts, false), 0);
         let gather = self.routing.gathers.insert(gather);
         self.core.jobs.await_gather(gather, replies);
         gather
     }
 
-    fn send_parts(&mut self, parts: Vec<Part>, replies: Sender<Vec<ReplyBytes>>) {
+    fn send_parts(&mut self, parts: Vec<Part>, replies: Sender<Gathered>) {
         if parts.is_empty() {
-            return replies.send(Vec::new());
+            return self.core.answer_job(replies, Vec::new());
         }
         let remote_parts = parts.iter().filter(|part| matches!(part.place, Place::Remote { .. })).count();
         if !self.routing.parts.has_room(remote_parts) {
-            return replies.send(errors(BUSY, parts.len()));
+            return self.core.answer_job(replies, errors(BUSY, parts.len()));
         }
         let gather = self.gather_for_job(parts.len(), replies);
         for (index, part) in (0..).zip(parts) {
@@ -99,9 +109,9 @@ impl<D: Disk> Shard<D> {
         });
     }
 
-    fn operate_for_job(&mut self, request: AdminRequest, replies: Sender<Vec<ReplyBytes>>) {
+    fn operate_for_job(&mut self, request: AdminRequest, replies: Sender<Gathered>) {
         if !self.routing.may_operate() {
-            return replies.send(errors(&NotDone::Busy.to_string(), 1));
+            return self.core.answer_job(replies, errors(&NotDone::Busy.to_string(), 1));
         }
         let to = ReplyTo::Gather { gather: self.gather_for_job(1, replies), part: 0 };
         let token = self.routing.begin_operation(to, Protocol::Resp2);

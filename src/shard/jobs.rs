@@ -9,17 +9,18 @@
 //! A job holds only an [`Io`], and borrows nothing of its core. The cluster view may change at each `.await`. Dropping a
 //! future cancels it: its requests still run, and their replies are discarded.
 //!
-//! Invariant: jobs run in the order in which they became ready, so a seed of the simulator replays them exactly.
+//! Invariant: a command's job sends its first requests before the client's next command runs. After that, jobs run in the
+//! order in which they became ready, so a seed of the simulator replays them exactly.
 
 pub(super) mod io;
 mod scheduler;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
-use super::execution::request::{ReplyBytes, ReplyTo};
-use io::{Call, CoreView, ErrorReply, Io};
+use super::execution::request::ReplyTo;
+use io::{Call, CoreView, ErrorReply, Gathered, Io};
 pub(super) use scheduler::{JobId, Sender};
 
 /// The reply of a job that answers a client.
@@ -35,9 +36,11 @@ struct Job {
 pub(super) struct Jobs {
     jobs: BTreeMap<JobId, Job>,
     last_id: JobId,
+    /// The jobs that may begin, and have not been polled yet.
+    new: VecDeque<JobId>,
     io: Io,
     /// The jobs that wait for replies, by the index of the gather that collects them.
-    gathers: BTreeMap<u32, Sender<Vec<ReplyBytes>>>,
+    gathers: BTreeMap<u32, Sender<Gathered>>,
 }
 
 impl Jobs {
@@ -46,7 +49,7 @@ impl Jobs {
         self.io.clone()
     }
 
-    /// Adds a job, which begins at the end of this event-loop iteration.
+    /// Adds a job, which begins in this event-loop iteration or the next.
     pub(super) fn spawn(&mut self, name: &'static str, job: impl Future<Output = ()> + 'static) {
         let id = self.add(name, job);
         self.start(id);
@@ -79,7 +82,13 @@ impl Jobs {
     /// Lets a job begin.
     pub(super) fn start(&mut self, id: JobId) {
         assert!(self.jobs.contains_key(&id), "a job cannot end before it has begun");
-        self.io.scheduler().wake(id);
+        self.new.push_back(id);
+    }
+
+    /// Whether a job waits for its first poll.
+    #[inline]
+    pub(super) fn has_new(&self) -> bool {
+        !self.new.is_empty()
     }
 
     /// The number of jobs with this name.
@@ -95,24 +104,37 @@ impl Jobs {
     /// The steady time at which a job can go on, in microseconds; 0 if one is ready.
     #[inline]
     pub(super) fn next_due_us(&self) -> Option<u64> {
-        if self.jobs.is_empty() { None } else { self.io.scheduler().next_due_us() }
+        if self.jobs.is_empty() {
+            None
+        } else if self.has_new() {
+            Some(0)
+        } else {
+            self.io.scheduler().next_due_us()
+        }
     }
 
-    /// Polls the jobs that are ready, until `is_out_of_time` says so. The others keep their place for the next call.
-    pub(super) fn run_ready(&mut self, view: CoreView, mut is_out_of_time: impl FnMut() -> bool) {
+    /// Polls all new jobs, and then those that are ready while `has_time` says so. The others keep their place.
+    pub(super) fn run_ready(&mut self, view: CoreView, has_time: impl Fn() -> bool) {
         self.io.scheduler().wake_due(view.now_us());
         self.io.set_view(Some(view));
-        while let Some(id) = self.io.scheduler().begin_next() {
-            // A job that waits for several things may be woken again after it has ended.
-            let Some(job) = self.jobs.get_mut(&id) else { continue };
-            if job.future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
-                self.jobs.remove(&id);
-            }
-            if is_out_of_time() {
-                break;
-            }
+        while let Some(id) = self.new.pop_front() {
+            self.poll(id);
+        }
+        while has_time()
+            && let Some(id) = self.io.scheduler().next_ready()
+        {
+            self.poll(id);
         }
         self.io.set_view(None);
+    }
+
+    fn poll(&mut self, id: JobId) {
+        // A job that waits for several things may be woken again after it has ended.
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        self.io.scheduler().set_current(id);
+        if job.future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+            self.jobs.remove(&id);
+        }
     }
 
     /// Takes the next call that a job has made.
@@ -121,12 +143,12 @@ impl Jobs {
     }
 
     /// Passes the replies of a gather to a job, once they have all come.
-    pub(super) fn await_gather(&mut self, gather: u32, replies: Sender<Vec<ReplyBytes>>) {
+    pub(super) fn await_gather(&mut self, gather: u32, replies: Sender<Gathered>) {
         assert!(self.gathers.insert(gather, replies).is_none(), "one job waits for a gather");
     }
 
     /// Takes the destination of a complete gather's replies, if a job has asked for them.
-    pub(super) fn take_waiter(&mut self, gather: u32) -> Option<Sender<Vec<ReplyBytes>>> {
+    pub(super) fn take_waiter(&mut self, gather: u32) -> Option<Sender<Gathered>> {
         self.gathers.remove(&gather)
     }
 }

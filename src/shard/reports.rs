@@ -6,7 +6,6 @@ use annulus_net::resp::writer;
 use super::Shard;
 use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
-use super::jobs::io::only_reply;
 use super::routing::traces::RunningTrace;
 use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
@@ -65,7 +64,9 @@ impl<D: Disk> Shard<D> {
         } else if execution.readings.len() > readings {
             trace.disk_wait = Some(("read", core.precise_ns() / 1000));
         }
-        let job = core.jobs.add_command(request.row.name, to, trace.finish(io, only_reply(replies)));
+        let job = core.jobs.add_command(request.row.name, to, trace.finish(io, replies));
         core.jobs.start(job);
+        // A trace that has ended already frees its recording for the next one.
+        self.run_jobs();
     }
 }

@@ -165,7 +165,7 @@ pub fn run<D: Disk>(
                 return Ran::Blocked(blocked);
             }
             *start = parsed_from + command.end;
-            if dispatch.routing.has_due() {
+            if dispatch.has_due() {
                 parser.reset();
                 return Ran::Due;
             }
@@ -182,7 +182,7 @@ pub fn run<D: Disk>(
                     return stopped;
                 }
                 *start += consumed;
-                if dispatch.routing.has_due() {
+                if dispatch.has_due() {
                     return Ran::Due;
                 }
             }

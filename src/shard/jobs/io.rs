@@ -52,7 +52,7 @@ impl From<String> for ErrorReply {
     }
 }
 
-/// A copy of the core's state, as it was when the jobs of this event-loop iteration began to run.
+/// A copy of the core's state, taken just before the ready jobs are polled.
 pub(in crate::shard) struct CoreView {
     pub(in crate::shard) number: u16,
     pub(in crate::shard) node: Arc<Node>,
@@ -63,8 +63,6 @@ pub(in crate::shard) struct CoreView {
     pub(in crate::shard) unix_ms: u64,
     /// The steady clock when the iteration began.
     pub(in crate::shard) steady_ns: u64,
-    /// The steady clock, including the time that the iteration has taken so far.
-    pub(in crate::shard) precise_us: u64,
     pub(in crate::shard) round_trip_us: u64,
     /// Whether commands publish keyspace notifications.
     pub(in crate::shard) has_notifications: bool,
@@ -124,12 +122,27 @@ impl Part {
     }
 }
 
+/// The replies to some commands, in the order of the commands.
+pub(in crate::shard) struct Gathered {
+    pub(in crate::shard) replies: Vec<ReplyBytes>,
+    /// When the last one came, on the steady clock. The job may run much later.
+    pub(in crate::shard) ended_us: u64,
+}
+
+impl Gathered {
+    /// The reply to a single command.
+    pub(in crate::shard) fn into_only_reply(mut self) -> ReplyBytes {
+        assert_eq!(self.replies.len(), 1, "one command was sent");
+        self.replies.remove(0)
+    }
+}
+
 /// A request of a job to its core. `Shard::run_jobs` carries it out.
 pub(in crate::shard) enum Call {
     /// See [`Io::send_all`].
-    Send { parts: Vec<Part>, replies: Sender<Vec<ReplyBytes>> },
+    Send { parts: Vec<Part>, replies: Sender<Gathered> },
     /// See [`Io::operate`].
-    Operate { request: AdminRequest, replies: Sender<Vec<ReplyBytes>> },
+    Operate { request: AdminRequest, replies: Sender<Gathered> },
     /// See [`Io::end_recording`].
     EndRecording { trace: u64, spans: Sender<Vec<Span>> },
     /// Answers the command that began the job.
@@ -160,22 +173,24 @@ impl Io {
 
     /// Sends commands, and returns their replies in the same order. If the core has no room for those that go to other
     /// nodes, it sends none, and every reply is `BUSY`.
-    pub(in crate::shard) fn send_all(&self, parts: Vec<Part>) -> Receiver<Vec<ReplyBytes>> {
+    pub(in crate::shard) fn send_all(&self, parts: Vec<Part>) -> impl Future<Output = Vec<ReplyBytes>> + use<> {
         let (replies, receiver) = self.channel();
         self.call(Call::Send { parts, replies });
-        receiver
+        async { receiver.await.replies }
     }
 
     /// Sends one command, and returns its reply.
     pub(in crate::shard) fn send(&self, part: Part) -> impl Future<Output = ReplyBytes> + use<> {
-        only_reply(self.send_all(vec![part]))
+        let (replies, receiver) = self.channel();
+        self.call(Call::Send { parts: vec![part], replies });
+        async { receiver.await.into_only_reply() }
     }
 
     /// Sends an admin request to the control plane, and returns the reply that a client would get.
     pub(in crate::shard) fn operate(&self, request: AdminRequest) -> impl Future<Output = ReplyBytes> + use<> {
         let (replies, receiver) = self.channel();
         self.call(Call::Operate { request, replies });
-        only_reply(receiver)
+        async { receiver.await.into_only_reply() }
     }
 
     /// Ends this core's recording of a trace, and returns its spans.
@@ -217,9 +232,4 @@ impl Io {
     pub(super) fn set_view(&self, view: Option<CoreView>) {
         self.mailbox.view.replace(view.map(Rc::new));
     }
-}
-
-/// Awaits the reply to a single command.
-pub(in crate::shard) async fn only_reply(replies: Receiver<Vec<ReplyBytes>>) -> ReplyBytes {
-    replies.await.pop().expect("every command has a reply")
 }

@@ -23,7 +23,7 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(super) fn wake(&self, job: JobId) {
+    fn wake(&self, job: JobId) {
         self.ready.borrow_mut().push_back(job);
     }
 
@@ -34,11 +34,12 @@ impl Scheduler {
         }
     }
 
-    /// Takes the next ready job, which the caller polls.
-    pub(super) fn begin_next(&self) -> Option<JobId> {
-        let job = self.ready.borrow_mut().pop_front()?;
+    pub(super) fn next_ready(&self) -> Option<JobId> {
+        self.ready.borrow_mut().pop_front()
+    }
+
+    pub(super) fn set_current(&self, job: JobId) {
         self.current.set(job);
-        Some(job)
     }
 
     pub(super) fn next_due_us(&self) -> Option<u64> {

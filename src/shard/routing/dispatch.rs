@@ -621,7 +621,13 @@ impl<D: Disk> Dispatch<'_, D> {
         self.core.begin(self.requester.begin_alone());
     }
 
-    /// Answers the command with the result of a job.
+    /// Whether the last command has left work that must run before the client's next one.
+    #[inline(always)]
+    pub(in crate::shard) fn has_due(&self) -> bool {
+        self.routing.has_due() || self.core.jobs.has_new()
+    }
+
+    /// Answers the command with the result of a job. The client's later commands may overtake all but its first step.
     pub(super) fn spawn(&mut self, name: &'static str, job: impl Future<Output = JobResult> + 'static) {
         let id = self.core.jobs.add_command(name, self.requester.reserve(), job);
         self.core.jobs.start(id);

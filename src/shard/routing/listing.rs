@@ -327,7 +327,9 @@ impl Listing {
                 Some(b"none") => {}
                 Some(found) if self.query.of_type.is_some_and(|wanted| wanted.as_bytes() != found) => {}
                 Some(_) => self.found.push(&key),
-                None if is_last_attempt => return ErrorReply::check(reply),
+                None if is_last_attempt => {
+                    return Err(ErrorReply::check(reply).expect_err("TYPE replies with a name or an error"));
+                }
                 None => {
                     self.has_failed_read = true;
                     self.disputed.push_back(key);

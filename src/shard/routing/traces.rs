@@ -18,9 +18,9 @@ use crate::node::view::coverage;
 use crate::peers::Channel;
 use crate::shard::core::Core;
 use crate::shard::core::tracer;
-use crate::shard::execution::request::{ReplyBytes, Request};
+use crate::shard::execution::request::Request;
 use crate::shard::jobs::JobResult;
-use crate::shard::jobs::io::Io;
+use crate::shard::jobs::io::{Gathered, Io};
 use crate::shard::links::Links;
 
 /// The client's core passes these steady times on, as the first argument.
@@ -72,10 +72,12 @@ impl RunningTrace {
     }
 
     /// Awaits the command's reply, collects the spans of all recorders, and returns the trace's reply.
-    pub(in crate::shard) async fn finish(self, io: Io, reply: impl Future<Output = ReplyBytes>) -> JobResult {
-        let reply = reply.await.into_vec();
+    pub(in crate::shard) async fn finish(self, io: Io, reply: impl Future<Output = Gathered>) -> JobResult {
+        let gathered = reply.await;
+        let ended_us = gathered.ended_us;
+        let reply = gathered.into_only_reply().into_vec();
         let core = io.view();
-        let command = Traced { reply, arrived_us: self.origin.arrived_us, ended_us: core.precise_us };
+        let command = Traced { reply, arrived_us: self.origin.arrived_us, ended_us };
         let question = Question::Spans { trace: self.id };
         let query = Query { question, key: Vec::new(), targets: self.recorders.clone() };
         let mut survey = Survey::new(Arc::clone(&core.cluster.view), self.protocol, None);

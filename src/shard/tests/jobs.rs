@@ -8,7 +8,7 @@ use super::{Cluster, STOPWATCH_NS};
 use crate::commands::table;
 use crate::shard::execution::request::Request;
 use crate::shard::jobs::Jobs;
-use crate::shard::jobs::io::{Io, Part};
+use crate::shard::jobs::io::{Gathered, Io, Part};
 
 /// What the jobs of a test have done, in order.
 #[derive(Clone, Default)]
@@ -114,15 +114,55 @@ fn a_job_that_ends_in_time_leaves_no_timer() {
 fn jobs_beyond_the_time_budget_run_in_the_next_iteration() {
     let mut node = Cluster::new(1, 0);
     let log = Log::default();
+    let mut senders = Vec::new();
     for name in ["a", "b", "c"] {
+        let (sender, receiver) = jobs(&mut node).io().channel::<()>();
+        senders.push(sender);
         spawn(&mut node, &log, async move |_, log| {
+            receiver.await;
             STOPWATCH_NS.set(STOPWATCH_NS.get() + 600_000);
             log.add(name);
         });
     }
     node.turn(0);
+    senders.into_iter().for_each(|sender| sender.send(()));
+    node.turn(0);
     assert_eq!(log.take(), ["a", "b"]);
     assert_eq!(node.cores[0].shard.sleep_at_most(), Duration::ZERO);
     node.turn(0);
     assert_eq!(log.take(), ["c"]);
+}
+
+#[test]
+fn a_job_sends_its_first_requests_before_the_next_command_runs() {
+    let mut node = Cluster::new(2, 1 << 20);
+    let client = node.connect(0);
+    for core in [0, 1] {
+        let key = super::key_of(core, 0);
+        node.expect(client, &format!("SET {key} earlier"), &["+OK|"]);
+        let replies = node.ask(client, &format!("DYN.ADMIN KEY {key}; SET {key} later"));
+        assert!(replies[0].contains("earlier") && !replies[0].contains("later"), "{replies:?}");
+    }
+}
+
+#[test]
+fn jobs_that_wait_for_nothing_do_not_pile_up() {
+    let mut node = Cluster::new(1, 1 << 20);
+    let client = node.connect(0);
+    let replies = node.ask(client, &"DYN.ADMIN SLOW;".repeat(2 * crate::limits::SURVEYS_MAX));
+    assert_eq!(replies.iter().filter(|reply| reply.starts_with('*')).count(), 2 * crate::limits::SURVEYS_MAX);
+}
+
+#[test]
+fn replies_keep_the_time_at_which_they_came() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    let (sender, receiver) = jobs(&mut node).io().channel::<Gathered>();
+    spawn(&mut node, &log, async |_, log| log.add(receiver.await.ended_us));
+    node.turn(0);
+    let core = &node.cores[0].shard.core;
+    let came_us = core.precise_ns() / 1000;
+    core.answer_job(sender, Vec::new());
+    node.turn(0);
+    assert_eq!(log.take(), [came_us.to_string()]);
 }
