@@ -52,6 +52,8 @@ pub struct Background {
     executor: Option<Executor>,
     /// The core has shut down, which also ends the synthetic task and any wait for a snapshot.
     has_ended: Rc<Cell<bool>>,
+    /// Held by the admin request that runs. The others get it in their order.
+    admin_lock: Rc<tokio::sync::Mutex<()>>,
 }
 
 /// The queue in which background tasks run, and the files that they write.
@@ -73,7 +75,13 @@ impl Background {
 
     /// For a core without an executor, which starts no task (asserted).
     pub(crate) fn none() -> Self {
-        Self { running: Rc::default(), done: Rc::default(), executor: None, has_ended: Rc::default() }
+        Self {
+            running: Rc::default(),
+            done: Rc::default(),
+            executor: None,
+            has_ended: Rc::default(),
+            admin_lock: Rc::default(),
+        }
     }
 
     fn executor(&self) -> &Executor {
@@ -125,15 +133,18 @@ impl Background {
         Arc::clone(self.executor().snapshots.meta())
     }
 
-    /// Starts an admin request that needs the disk, but no control plane.
+    /// Starts an admin request that needs the disk, but no control plane. It runs after this core's earlier ones, so
+    /// that the last of several changes in a MULTI stays.
     pub(crate) fn operate(
         &self,
         token: u64,
         work: impl FnOnce() -> Result<Fulfilled, NotDone> + Clone + Send + 'static,
     ) {
-        let done = on_own_thread("settings", work, || false);
+        let admin_lock = Rc::clone(&self.admin_lock);
         self.spawn(async move {
-            done.await.map_or(BackgroundDone::Nothing, |result| BackgroundDone::Operated(token, result))
+            let _held = admin_lock.lock().await;
+            let result = on_own_thread("settings", work, || false).await;
+            result.map_or(BackgroundDone::Nothing, |result| BackgroundDone::Operated(token, result))
         });
     }
 

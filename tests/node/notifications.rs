@@ -131,6 +131,21 @@ fn a_cluster_publishes_the_events_of_valkey() {
 }
 
 #[test]
+fn the_last_classes_of_a_transaction_stay() {
+    let directory = Directory::new("events-order");
+    let node = Options::new(directory.path()).start();
+    let mut client = node.client();
+    for round in 0..20 {
+        client.words("MULTI").expect_ok();
+        for classes in ["gK", "lK", "sK", "xK"] {
+            client.words(&format!("CONFIG SET notify-keyspace-events {classes}"));
+        }
+        client.words("EXEC").items().iter().for_each(|reply| reply.expect_ok());
+        assert_eq!(client.words("CONFIG GET notify-keyspace-events").items()[1].bytes(), b"xK", "round {round}");
+    }
+}
+
+#[test]
 fn every_write_command_has_a_case() {
     let commands = cases().flat_map(|line| line.trim_start_matches("redis: ").split("; "));
     let name_of = |command: &str| {
