@@ -70,6 +70,8 @@ pub(crate) const OWN_ACCEPT_MISSES_SET: Bug = Bug::new("own-accept-misses-set");
 pub(crate) const UNCERTAIN_PROPOSAL_REPEATED: Bug = Bug::new("uncertain-proposal-repeated");
 /// A round begins in the event in which its node has accepted a write, and so does not see it.
 pub(crate) const PREPARE_MISSES_OWN_ACCEPT: Bug = Bug::new("prepare-misses-own-accept");
+/// A thrifty round asks its first acceptor again, if that has withheld its promise.
+pub(crate) const PREPARE_ASKS_TWICE: Bug = Bug::new("prepare-asks-twice");
 /// A partial replica takes a conditional accept.
 pub(crate) const PARTIAL_REPLICA_SAYS_YES: Bug = Bug::new("partial-replica-says-yes");
 /// A conditional accept replaces a plain value that is not on the disk yet.
@@ -107,6 +109,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     OWN_ACCEPT_MISSES_SET,
     UNCERTAIN_PROPOSAL_REPEATED,
     PREPARE_MISSES_OWN_ACCEPT,
+    PREPARE_ASKS_TWICE,
     PARTIAL_REPLICA_SAYS_YES,
     UNSYNCED_BASE_COUNTS,
 ];

@@ -27,6 +27,7 @@ use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::bugs;
 use crate::coordinator::compose::WriteRef;
 use crate::coordinator::get::first_to_ask;
 use crate::coordinator::read_resolver::Nodes;
@@ -47,7 +48,7 @@ pub(super) enum Asked {
     #[default]
     All,
     /// One. The others are asked at this time, unless it has promised.
-    One { hedge_us: u64 },
+    One { first: NodeId, hedge_us: u64 },
     /// The prepare goes with the reply to the node that has forwarded the round.
     Piggybacked,
 }
@@ -81,7 +82,7 @@ impl Proposer {
             Some(first) => {
                 self.send_prepare(context, id, &[first]);
                 let hedge_us = context.now.steady_us + context.hedge_after_us(first);
-                self.asked = Asked::One { hedge_us };
+                self.asked = Asked::One { first, hedge_us };
                 self.wake_us = self.wake_us.min(hedge_us);
             }
             None => self.send_prepare(context, id, acceptors),
@@ -123,11 +124,16 @@ impl Proposer {
     }
 
     /// Asks the acceptors that a thrifty prepare has left out. Returns false if it has left out none.
+    ///
+    /// If the first one has not promised, the round begins anew and asks all. It must not ask that one twice, because it
+    /// keeps one report of versions for each node, and fetches that node's object once (rule S27).
     pub(super) fn ask_remaining(&mut self, context: &mut EventContext<'_>, id: Handle) -> bool {
-        if !matches!(self.asked, Asked::One { .. }) {
-            return false;
-        }
+        let Asked::One { first, .. } = self.asked else { return false };
         self.asked = Asked::All;
+        if !self.promised.contains(&first) && !self.waiting.contains(&first) && !bugs::PREPARE_ASKS_TWICE.is_on() {
+            self.begin_anew(Clock::ZERO);
+            return true;
+        }
         let is_new = |node: &NodeId| !self.promised.contains(node) && !self.waiting.contains(node);
         let remaining: Nodes = self.other_acceptors(context).filter(is_new).collect();
         if !remaining.is_empty() {
@@ -138,7 +144,7 @@ impl Proposer {
 
     /// Asks them when that is due.
     pub(super) fn hedge_prepare(&mut self, context: &mut EventContext<'_>, id: Handle) {
-        let Asked::One { hedge_us } = self.asked else { return };
+        let Asked::One { hedge_us, .. } = self.asked else { return };
         if context.now.steady_us < hedge_us {
             self.wake_us = self.wake_us.min(hedge_us);
         } else {

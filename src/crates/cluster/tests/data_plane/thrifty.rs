@@ -2,7 +2,7 @@
 
 use annulus_cluster::data_plane::effect::Failure;
 
-use crate::data_plane::world::{ClientReply, World, WriteOptions, values};
+use crate::data_plane::world::{ClientReply, Packet, World, WriteOptions, assert_holds_but_for, values};
 
 /// Three acceptors whose restart no longer pushes ballots ahead. Node 0 proposes.
 fn world() -> World {
@@ -63,6 +63,65 @@ fn an_idle_core_wakes_up_for_the_hedge_of_a_prepare() {
     world.prepare(0, b"k");
     let until_us = world.now(0).steady_us + 30_000;
     assert!(world.nodes[0].shard.as_ref().expect("it runs").next_due_us(until_us).is_some());
+}
+
+/// Begins a round on node 0, whose first acceptor has other routes for a moment, and a value that node 0 lacks. That
+/// acceptor stores a newer value before its object reaches node 0, and the other one is cut off. Returns the round, and the
+/// reply with that object.
+fn prepare_beside_withheld_promise(world: &mut World) -> (u64, Packet) {
+    world.nodes[2].ring.owners.swap(0, 2);
+    world.cuts.extend([(1, 0), (2, 0)]);
+    let earlier = world.prepare(2, b"k");
+    world.wait(30);
+    assert!(is_written(world, 2, earlier));
+    world.cuts.clear();
+    // The ballot is above both values, or the round would begin anew.
+    world.nodes[0].skew_ms = 5;
+    let round = world.prepare(0, b"k");
+    let first = world.packets[0].to;
+    world.nodes[first].ring.fingerprint += 1;
+    world.deliver(0);
+    world.nodes[first].ring.fingerprint -= 1;
+    // Its versions go to node 0, which asks for the object.
+    world.deliver(0);
+    world.deliver(0);
+    world.step_disks();
+    let object_reply = world.packets.pop_front().expect("the object is on its way");
+    assert!(object_reply.from == first && world.packets.is_empty());
+    world.cuts.insert((first, 0));
+    world.put(first, b"k", &WriteOptions { value: Some(b"new"), ..WriteOptions::default() });
+    world.settle();
+    world.cuts = [(0, 3 - first)].into();
+    (round, object_reply)
+}
+
+#[test]
+fn a_round_does_not_wait_for_an_acceptor_that_has_withheld_its_promise() {
+    assert_holds_but_for(&["prepare-asks-twice"], || {
+        let mut world = world();
+        let (round, object_reply) = prepare_beside_withheld_promise(&mut world);
+        world.packets.push_back(object_reply);
+        world.settle();
+        world.wait_in_steps(5, 1);
+        world.told.contains_key(&round) && found(&world, round).contains(&"new".to_owned())
+    });
+}
+
+#[test]
+fn a_slow_fetch_hides_no_version_that_an_acceptor_has_reported() {
+    assert_holds_but_for(&["prepare-asks-twice"], || {
+        let mut world = world();
+        let (round, object_reply) = prepare_beside_withheld_promise(&mut world);
+        // The hedge is due before the object arrives.
+        let sent = world.sent.len();
+        while world.sent.len() == sent {
+            world.wait_in_steps(1, 1);
+        }
+        world.packets.push_back(object_reply);
+        world.settle();
+        world.wait(500);
+        found(&world, round).contains(&"new".to_owned())
+    });
 }
 
 /// The values that a round through node 1 finds, if the proposer alone lacks an acknowledged write.
