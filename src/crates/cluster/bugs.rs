@@ -72,6 +72,10 @@ pub(crate) const UNCERTAIN_PROPOSAL_REPEATED: Bug = Bug::new("uncertain-proposal
 pub(crate) const PREPARE_MISSES_OWN_ACCEPT: Bug = Bug::new("prepare-misses-own-accept");
 /// A thrifty round asks its first acceptor again, if that has withheld its promise.
 pub(crate) const PREPARE_ASKS_TWICE: Bug = Bug::new("prepare-asks-twice");
+/// A read fetches an object from one replica only, although that has purged it meanwhile.
+pub(crate) const FETCH_NOT_REPEATED: Bug = Bug::new("fetch-not-repeated");
+/// The retry of a read takes the replies to its earlier attempt.
+pub(crate) const RETRIED_READ_KEEPS_ID: Bug = Bug::new("retried-read-keeps-id");
 /// A partial replica takes a conditional accept.
 pub(crate) const PARTIAL_REPLICA_SAYS_YES: Bug = Bug::new("partial-replica-says-yes");
 /// A conditional accept replaces a plain value that is not on the disk yet.
@@ -110,6 +114,8 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     UNCERTAIN_PROPOSAL_REPEATED,
     PREPARE_MISSES_OWN_ACCEPT,
     PREPARE_ASKS_TWICE,
+    FETCH_NOT_REPEATED,
+    RETRIED_READ_KEEPS_ID,
     PARTIAL_REPLICA_SAYS_YES,
     UNSYNCED_BASE_COUNTS,
 ];

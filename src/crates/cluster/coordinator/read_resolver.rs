@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
+use crate::bugs;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::put::merge_into;
 use crate::data_plane::versions::{Versions, VersionsView, encode_of_object};
@@ -125,6 +126,10 @@ impl ReadResolver {
                 self.same.push(node);
             }
             return;
+        }
+        if self.same.contains(&node) && !bugs::FETCH_NOT_REPEATED.is_on() {
+            // Its object lacks the versions that it has reported, so another node that has them is asked.
+            self.is_same_fetched = false;
         }
         self.same.retain(|same| *same != node);
         debug_assert!(self.others.iter().filter(|witness| witness.node == node).count() <= 1, "a node tells once");

@@ -14,6 +14,7 @@ use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
+use crate::bugs;
 use crate::coordinator::copies::Copies;
 use crate::coordinator::forward::{Forward, Next};
 use crate::coordinator::get::{Get, GetCommand, Phase as GetPhase};
@@ -520,7 +521,12 @@ impl Requests {
         while has_room(context)
             && let Some(slot) = self.get_timers.pop_due(steady_us)
         {
-            let id = self.gets.at(slot).expect("a deadline is of a read in flight");
+            let mut id = self.gets.at(slot).expect("a deadline is of a read in flight");
+            let is_retry = self.gets.get(id).is_some_and(|get| get.phase == GetPhase::Waiting);
+            if is_retry && !bugs::RETRIED_READ_KEEPS_ID.is_on() {
+                // An object that the last attempt has fetched would hide the newer versions that its node reports now.
+                id = self.gets.renew(id);
+            }
             let get = self.gets.get(id).expect("it is there");
             get.on_time(context, id);
             assert!(get.phase == GetPhase::Done || get.wake_us > steady_us, "a read due again at once would never end");

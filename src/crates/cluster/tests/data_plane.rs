@@ -13,6 +13,7 @@ mod damage;
 mod digest_reads;
 mod exchanges;
 mod facts;
+mod fetches;
 mod fullness;
 mod horizons;
 mod latency;
