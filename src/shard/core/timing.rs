@@ -25,7 +25,7 @@ pub(crate) struct Completed {
 }
 
 impl Completed {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add(&mut self, arrived_ns: u64, requests: u64) {
         match self.batches.last_mut() {
             Some((last_ns, count)) if *last_ns == arrived_ns => *count += requests,

@@ -48,7 +48,7 @@ fn folded_map<'a>(object: &ReadObject<'a>, now_ms: u64) -> Option<OrMap<'a>> {
 
 impl Folded {
     /// `None` if the object has no deferred write.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(object: &ReadObject<'_>, now_ms: u64) -> Option<Self> {
         if object.shows_only_sibling() {
             return None;

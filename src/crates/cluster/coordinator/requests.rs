@@ -88,6 +88,7 @@ impl Requests {
     }
 
     /// Whether there is capacity for one more command of this size.
+    #[inline(always)]
     pub(crate) fn has_room(&self, context: &EventContext<'_>, bytes: usize) -> bool {
         let limits = &context.common.limits;
         self.len() < limits.requests_max && context.common.request_bytes + bytes <= limits.request_bytes_max

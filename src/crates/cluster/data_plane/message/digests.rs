@@ -72,6 +72,7 @@ impl DigestRequest {
         put_dot(self.dot, out);
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, MessageError> {
         Ok(Self { partition: reader.u16()?, hash: reader.u128()?, dot: read_dot(reader)? })
     }
@@ -92,6 +93,7 @@ impl<'a> DigestReply<'a> {
         }
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Result<Self, MessageError> {
         match reader.u8()? {
             tag::SAME => Ok(Self::Same),
