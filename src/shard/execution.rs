@@ -207,6 +207,14 @@ impl Observers {
     }
 }
 
+#[inline(always)]
+fn prefetch_routes<'k>(core: &Core, keys: impl Iterator<Item = &'k Key<'k>>) {
+    let routes = &*core.cluster.view.routes;
+    for partition in keys.map(|key| key.partition).filter(|partition| routes.has(*partition)) {
+        std::hint::black_box((routes.standing(partition).mark, routes.owners(partition).first().copied()));
+    }
+}
+
 /// The command execution state of one core.
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
@@ -370,11 +378,15 @@ impl<D: Disk> Execution<D> {
     ) {
         self.store.engine().warm_keys(need, &keys);
         if !core.cluster.is_standalone() {
-            let routes = &*core.cluster.view.routes;
-            for partition in keys().map(|key| key.partition).filter(|partition| routes.has(*partition)) {
-                std::hint::black_box((routes.standing(partition).mark, routes.owners(partition).first().copied()));
-            }
+            prefetch_routes(core, keys());
         }
+    }
+
+    /// Prefetches what digest requests need of their keys. They compare one dot, and read no context.
+    #[inline]
+    pub(super) fn prefetch_for_digests(&self, core: &Core, keys: &[Key<'_>]) {
+        self.store.engine().warm_entries(keys);
+        prefetch_routes(core, keys.iter());
     }
 
     /// Prefetches what accepts need of their keys. All Paxos writes share one actor, so few of these keys have a context.

@@ -76,7 +76,10 @@ impl Gathered {
             self.tell(core, execution);
             let own = asked.filter(|(partition, _)| is_own(core, *partition));
             self.keys.extend(own.map(|(partition, hash)| Key { bytes: &[], partition, hash }));
-            self.tell(core, execution);
+            if self.keys.len() > 1 {
+                execution.prefetch_for_digests(core, &self.keys);
+            }
+            self.keys.clear();
             return execution.tell(core, Event::Message { from, bytes });
         }
         if let Some(writes) = Unverified::new(bytes).likely_writes() {

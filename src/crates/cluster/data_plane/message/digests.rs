@@ -71,14 +71,16 @@ impl DigestRequest {
         out.extend_from_slice(&self.hash.to_le_bytes());
         put_dot(self.dot, out);
     }
+}
 
+impl Item<'_> for DigestRequest {
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, MessageError> {
         Ok(Self { partition: reader.u16()?, hash: reader.u128()?, dot: read_dot(reader)? })
     }
 }
 
-impl<'a> DigestReply<'a> {
+impl DigestReply<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match *self {
             Self::Same => out.push(tag::SAME),
@@ -92,7 +94,9 @@ impl<'a> DigestReply<'a> {
             }
         }
     }
+}
 
+impl<'a> Item<'a> for DigestReply<'a> {
     #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Result<Self, MessageError> {
         match reader.u8()? {
@@ -117,12 +121,12 @@ impl<'a> DigestRequests<'a> {
     }
 
     pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
-        check_all(bytes, DigestRequest::read).map(|()| Self(bytes))
+        check_all::<DigestRequest>(bytes).map(|()| Self(bytes))
     }
 
     /// Iterates over the requests.
     pub fn iter(self) -> impl Iterator<Item = DigestRequest> + 'a {
-        read_all(self.0, DigestRequest::read)
+        read_all(self.0)
     }
 }
 
@@ -133,12 +137,12 @@ impl<'a> DigestReplies<'a> {
     }
 
     pub(super) fn check(bytes: &'a [u8]) -> Result<Self, MessageError> {
-        check_all(bytes, DigestReply::read).map(|()| Self(bytes))
+        check_all::<DigestReply<'a>>(bytes).map(|()| Self(bytes))
     }
 
     /// Iterates over the replies.
     pub fn iter(self) -> impl Iterator<Item = DigestReply<'a>> {
-        read_all(self.0, DigestReply::read)
+        read_all(self.0)
     }
 }
 
@@ -150,13 +154,15 @@ pub(super) fn likely_keys(bytes: &[u8]) -> impl Iterator<Item = (PartitionId, u1
     })
 }
 
-fn check_all<'a, T>(
-    bytes: &'a [u8],
-    read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
-) -> Result<(), MessageError> {
+/// An element of a list of digest requests or replies.
+trait Item<'a>: Sized {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, MessageError>;
+}
+
+fn check_all<'a, T: Item<'a>>(bytes: &'a [u8]) -> Result<(), MessageError> {
     let mut reader = Reader::new(bytes);
     for _ in 0..QUESTIONS_MAX {
-        read(&mut reader)?;
+        T::read(&mut reader)?;
         if reader.rest().is_empty() {
             return Ok(());
         }
@@ -164,10 +170,7 @@ fn check_all<'a, T>(
     Err(MessageError::Length)
 }
 
-fn read_all<'a, T>(
-    bytes: &'a [u8],
-    read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
-) -> impl Iterator<Item = T> {
+fn read_all<'a, T: Item<'a>>(bytes: &'a [u8]) -> impl Iterator<Item = T> {
     let mut reader = Reader::new(bytes);
-    std::iter::from_fn(move || (!reader.rest().is_empty()).then(|| read(&mut reader).expect("the list was checked")))
+    std::iter::from_fn(move || (!reader.rest().is_empty()).then(|| T::read(&mut reader).expect("the list was checked")))
 }
