@@ -174,7 +174,7 @@ impl Limits {
     }
 
     /// The longest record that can be stored.
-    #[inline]
+    #[inline(always)]
     pub fn record_bytes_max(&self) -> usize {
         let segment = usize::try_from(self.large_segment_bytes_min).expect("segments fit memory");
         (segment - SEGMENT_HEADER_BYTES - FRAME_HEADER_BYTES - BLOCK_BYTES).min(RECORD_BYTES_MAX)

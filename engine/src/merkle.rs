@@ -141,7 +141,7 @@ impl MerkleTree {
         self.change(hash, item_of(hash, dot), u64::wrapping_sub);
     }
 
-    #[inline]
+    #[inline(always)]
     fn change(&mut self, hash: IndexHash, item: Item, change: impl Fn(u64, u64) -> u64) {
         if self.leaves.is_empty() {
             self.leaves = vec![0; LEAVES_MIN].into();

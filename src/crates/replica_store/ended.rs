@@ -132,6 +132,7 @@ impl EndedQueue {
         self.push(Ended::Loaded { token, home, hash, is_told: false });
     }
 
+    #[inline(always)]
     pub(super) fn next(&mut self, bytes: &mut LoadedBytes) -> Option<Ended> {
         let ended = self.ended.pop_front()?;
         match &ended {

@@ -70,7 +70,7 @@ impl<D: Disk> Execution<D> {
         self.begin_read(core, request, Reader::Command(Box::new(request.park(to)), self.operations.command_reads), to)
     }
 
-    #[inline(always)]
+    #[inline]
     fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
         if is_cart(core, &request.policy) {
             self.begin_cart_read(core, request.target(), reader, 0, to);
@@ -252,7 +252,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Handles the object of a read, which has no intent.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_object(
         &mut self,
         core: &mut Core,

@@ -47,7 +47,7 @@ pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     expiry + context_bytes(fields) + value_dot + typed_bytes(fields) + purge_time_bytes(fields)
 }
 
-#[inline]
+#[inline(always)]
 fn typed_bytes(fields: &RecordFields<'_>) -> usize {
     usize::from(has_value(fields, value::is_typed)) * FIELD_HEADER_BYTES
 }

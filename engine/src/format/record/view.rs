@@ -108,7 +108,7 @@ impl<'a> RecordRef<'a> {
 
     /// The type of the record.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn kind(&self) -> Kind {
         Kind::from_u8(self.bytes[46]).expect("the kind was checked")
     }

@@ -284,10 +284,13 @@ impl Acceptor {
     /// nothing above it. The later that call, the further ballots are pushed ahead of the wall clock.
     #[inline]
     pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
-        let before_start = *self.before_start.get_or_insert_with(|| {
-            self.forgotten = if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock() };
-            bound_of_earlier_runs(unix_ms)
-        });
+        let before_start = match self.before_start {
+            Some(before_start) => before_start,
+            None => {
+                self.forgotten = if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock() };
+                *self.before_start.insert(bound_of_earlier_runs(unix_ms))
+            }
+        };
         self.forgotten.max(before_start)
     }
 

@@ -157,7 +157,7 @@ impl WriteRequests {
     }
 
     /// Handles the store's result for a write, and replies after the last of its request.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_stored(
         &mut self,
         context: &mut EventContext<'_>,
