@@ -115,6 +115,6 @@ impl<D: Disk> Shard<D> {
         }
         let to = ReplyTo::Gather { gather: self.gather_for_job(1, replies), part: 0 };
         let token = self.routing.begin_operation(to, Protocol::Resp2);
-        self.core.outbox.operations.push(Operation { token, wish: request });
+        self.core.outbox.operations.push(Operation::new(token, request));
     }
 }

@@ -93,6 +93,10 @@ pub struct Operation {
 }
 
 impl Operation {
+    pub(crate) fn new(token: u64, request: AdminRequest) -> Self {
+        Self { token, wish: request }
+    }
+
     /// The admin request's mode. The fields keep their names for programs that use release 0.1.0.
     pub(crate) fn mode(&self) -> AdminMode {
         self.wish.manner

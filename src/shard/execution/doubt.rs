@@ -50,8 +50,14 @@ impl Doubt {
     /// Decides by the key's receipts. If a write was applied, the tasks get its replies.
     pub(super) fn settle(&self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> Outcome {
         let with = |outcome| self.attempts.iter().find(|attempt| receipts.outcome(&attempt.receipt) == outcome);
-        let applied = with(Outcome::Applied).filter(|_| !mutated(Mutation::RetryIgnoresReceipt));
-        if let Some(applied) = applied.or(self.attempts.last().filter(|_| mutated(Mutation::DoubtCountsAsApplied))) {
+        let mut applied = with(Outcome::Applied);
+        if mutated(Mutation::RetryIgnoresReceipt) {
+            applied = None;
+        }
+        if applied.is_none() && mutated(Mutation::DoubtCountsAsApplied) {
+            applied = self.attempts.last();
+        }
+        if let Some(applied) = applied {
             assert_eq!(applied.replies.len(), tasks.len(), "tasks in doubt stay together");
             for (task, (reply, events)) in tasks.iter_mut().zip(&applied.replies) {
                 task.reply.clone_from(reply);

@@ -613,7 +613,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let to = self.requester.reserve();
         let protocol = self.requester.client.protocol;
         let token = self.routing.begin_operation(to, protocol);
-        let operation = Operation { token, wish: request };
+        let operation = Operation::new(token, request);
         if operation.mode() != AdminMode::Flush {
             return self.core.outbox.operations.push(operation);
         }

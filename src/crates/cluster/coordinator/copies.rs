@@ -409,11 +409,10 @@ impl Copies {
         let is_left = |node: &NodeId| is_new(node) && context.routes.is_up(*node) && *node != context.common.node;
         let left = || list.fallbacks().filter(is_left);
         let replying = left().find(|node| !context.is_suspected(*node));
-        if self.tally.is_waiting(slot) {
-            replying.filter(|_| self.awaits_only_suspects(context, slot))
-        } else {
-            replying.or_else(|| left().next())
+        if !self.tally.is_waiting(slot) {
+            return replying.or_else(|| left().next());
         }
+        if replying.is_some() && self.awaits_only_suspects(context, slot) { replying } else { None }
     }
 
     /// Stores a local hint for the slot's replica, because no other node has its copy.
