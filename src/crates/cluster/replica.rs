@@ -187,7 +187,7 @@ impl Replica {
         let is_durable = context.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
         let token = request.store(key.partition, mark, (is_durable, beside), is_claimed);
         let partition = key.partition;
-        let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
+        let target = if mutated(Mutation::HintKeptAsOwn) { None } else { target };
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
         assert!(target != Some(context.common.node), "this node stores its own writes as a replica, never as hints");
         let is_admitted = is_admitted && !mutated(Mutation::AdmittedWriteRefused);

@@ -286,9 +286,11 @@ impl Exchanges {
             ExchangeMessage::Gone { floor, keys } => {
                 let is_known =
                     context.is_complete_replica(asked.partition, from) && floor >= context.store.floor(asked.partition);
-                for (hash, left) in keys.iter().filter(|_| is_known) {
-                    left.copy_to(&mut self.other);
-                    context.store.bury(asked.partition, hash, floor, &self.other);
+                if is_known {
+                    for (hash, left) in keys.iter() {
+                        left.copy_to(&mut self.other);
+                        context.store.bury(asked.partition, hash, floor, &self.other);
+                    }
                 }
                 return;
             }

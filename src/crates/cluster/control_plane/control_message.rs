@@ -301,7 +301,10 @@ pub fn write_referral(out: &mut Vec<u8>, host: IpAddr) {
 #[must_use]
 pub fn referral(message: &[u8]) -> Option<IpAddr> {
     let (header, body) = message.split_at_checked(HEADER_BYTES)?;
-    let octets: [u8; 16] = body.try_into().ok().filter(|_| header.starts_with(&[FORMAT, REFERRAL]))?;
+    if !header.starts_with(&[FORMAT, REFERRAL]) {
+        return None;
+    }
+    let octets: [u8; 16] = body.try_into().ok()?;
     Some(Ipv6Addr::from(octets).to_canonical())
 }
 

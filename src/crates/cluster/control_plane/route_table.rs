@@ -303,8 +303,11 @@ impl RouteTable {
 fn number_zones(map: &Membership) -> Vec<(NodeId, u16)> {
     let serving = || map.iter().filter(|(_, entry)| matches!(entry.role(), Role::Active | Role::Leaving));
     let names: Vec<Zone> = serving().map(|(_, entry)| entry.zone()).collect::<BTreeSet<_>>().into_iter().collect();
+    if names.len() <= 1 {
+        return Default::default();
+    }
     let number = |zone| u16::try_from(names.partition_point(|name| *name < zone)).expect("members are bounded");
-    serving().filter(|_| names.len() > 1).map(|(node, entry)| (node, number(entry.zone()))).collect()
+    serving().map(|(node, entry)| (node, number(entry.zone()))).collect()
 }
 
 impl Routes for RouteTable {

@@ -184,7 +184,8 @@ pub(crate) fn compose(
     let nothing = Context::default();
     let is_versioned = write.wanted.value_dot == Some(Write::VERSIONED);
     let is_versioned_value = is_versioned && write.wanted.value.is_some();
-    let wanted = Write { value_dot: write.wanted.value_dot.filter(|_| !is_versioned_value), ..write.wanted };
+    let value_dot = if is_versioned_value { None } else { write.wanted.value_dot };
+    let wanted = Write { value_dot, ..write.wanted };
     let write = &mutate(WriteRef { wanted, ..*write }, &nothing);
     let ballot = grant.map(|grant| grant.ballot);
     let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(context, write.key.partition));
@@ -205,8 +206,10 @@ pub(crate) fn compose(
     }
     // A deferred removal must not reach a replica before the addition that it removes (rule D7).
     let is_missing = |dot: &Dot| !versions.context.covers(*dot) && dot.clock > context.store.floor(write.key.partition);
-    let changes = write.wanted.value.and_then(Changes::of).filter(|_| !mutated(Mutation::RemovalBeforeAddition));
-    if changes.is_some_and(|changes| changes.required.iter().any(is_missing)) {
+    if let Some(changes) = write.wanted.value.and_then(Changes::of)
+        && !mutated(Mutation::RemovalBeforeAddition)
+        && changes.required.iter().any(is_missing)
+    {
         return Err(Obstacle::NotNow);
     }
     // A write in doubt may have extended the expiry of these versions (rule E6).
@@ -282,7 +285,8 @@ pub(crate) fn compose(
     let lost_by = context.routes.standing(write.key.partition).lost_by;
     let at = (context.now.unix_ms, above);
     let place = (write.key.partition, is_owner, lost_by);
-    let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
+    let ballot_as_dot = if mutated(Mutation::BallotIsNoDot) { None } else { ballot };
+    let stamped = match ballot_as_dot {
         Some(ballot) if ballot.clock > above => Ok(ballot),
         // The unused dot lifts the next round's ballot above the context.
         Some(_) => common.dots.stamp(context.store, at, place, context.effects).and(Err(NotNow)),
@@ -315,7 +319,10 @@ pub(crate) fn compose(
     );
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
     let Write { mut value, expires_at_ms, mut value_dot } = write.wanted;
-    let joined = loaded.filter(|_| may_join).and_then(|loaded| join_run(&common.limits, value?, dot, loaded, &stays));
+    let joined = match (loaded, value) {
+        (Some(loaded), Some(value)) if may_join => join_run(&common.limits, value, dot, loaded, &stays),
+        _ => None,
+    };
     if let Some(joined) = &joined {
         value = Some(&joined.value);
         value_dot = joined.value_dot;
@@ -416,9 +423,11 @@ pub(crate) fn compose_successor(
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.
 fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
     let is_copy = |image: Write<'_>| image.value.is_some() && original_of(&image, sibling.dot) == Some(original);
-    match sibling.value.and_then(Intent::decode).filter(|_| !mutated(Mutation::IntentHidesCopy)) {
-        Some(intent) => is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After)),
-        None => sibling.copy_of() == Some(original),
+    match sibling.value.and_then(Intent::decode) {
+        Some(intent) if !mutated(Mutation::IntentHidesCopy) => {
+            is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After))
+        }
+        _ => sibling.copy_of() == Some(original),
     }
 }
 
@@ -444,8 +453,10 @@ fn join_run(limits: &Limits, new: &[u8], dot: Dot, loaded: ObjectView<'_>, stays
     let siblings: Vec<_> = loaded.siblings().filter(|sibling| stays.contains(&sibling.dot)).collect();
     let deferred = siblings.iter().filter_map(|sibling| sibling.value).filter(|stored| value::is_deferred(stored));
     let is_large = deferred.map(<[u8]>::len).sum::<usize>() > limits.object_bytes_max / DEFERRED_SHARE;
-    let changes = Changes::of(new).filter(|_| siblings.len() >= limits.siblings_max || is_large)?;
-    Some(or_map::join(changes, dot, &siblings))
+    if siblings.len() < limits.siblings_max && !is_large {
+        return None;
+    }
+    Some(or_map::join(Changes::of(new)?, dot, &siblings))
 }
 
 /// Applies deliberate bugs to the write, if any are enabled.
@@ -545,7 +556,11 @@ fn see(context: &mut Context, write: &WriteRef<'_>, seen: &Context) -> Clock {
     } else {
         context.highest().max(own)
     };
-    write.own.filter(|_| write.own_is_alone).into_iter().for_each(|own| context.insert(own));
+    if write.own_is_alone
+        && let Some(own) = write.own
+    {
+        context.insert(own);
+    }
     assert!(above <= CLOCK_LAST, "clocks from outside are checked where they are decoded");
     above
 }

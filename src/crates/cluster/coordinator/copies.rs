@@ -628,7 +628,10 @@ impl Copies {
 
     /// If the write is stored in one zone only: until when a node of another zone may still store it in time.
     pub(crate) fn awaits_second_zone_us(&self, context: &EventContext<'_>) -> Option<u64> {
-        let only = self.only_zone(context).filter(|_| !mutated(Mutation::AckInOneZone))?;
+        let only = self.only_zone(context)?;
+        if mutated(Mutation::AckInOneZone) {
+            return None;
+        }
         // A node that has timed out is waited for again once it replies to anything.
         let answers = |node| context.routes.is_up(node) && (!context.is_avoided(node) || context.is_slow(node));
         let is_elsewhere = |node| context.routes.zone(node).is_some_and(|zone| zone != only) && answers(node);

@@ -335,13 +335,14 @@ impl Forward {
         let hash = write.key.hash;
         let message = if self.is_put {
             *number += 1;
+            let has_context = write.context.is_some() && !mutated(Mutation::ForwardLosesContext);
             Message::ForwardPut(ForwardPut {
                 number: *number,
                 hash,
                 key,
                 write: write.wanted,
-                context: write.context.map(|_| &self.context[..]).filter(|_| !mutated(Mutation::ForwardLosesContext)),
-                own_last: write.own.filter(|_| !mutated(Mutation::ForwardLosesOwnLast)),
+                context: if has_context { Some(&self.context) } else { None },
+                own_last: if mutated(Mutation::ForwardLosesOwnLast) { None } else { write.own },
                 own_is_alone: write.own_is_alone,
                 quorum: context.shrink_write(&write.key, self.quorum, self.options),
                 deadline_ms,
@@ -388,13 +389,13 @@ impl Forward {
             // The replica has used some of that time. All attempts together get at most twice the deadline.
             *left_us = left_us.div_ceil(2);
         }
-        let asker = (self.origin, self.key().partition);
+        let reply_to = (self.origin, self.key().partition);
         match *outcome {
             ForwardOutcome::Written { dot, is_alone, context: seen } => {
-                context.answer_written(asker, dot, is_alone, seen)
+                context.answer_written(reply_to, dot, is_alone, seen)
             }
             ForwardOutcome::WrittenBeside { dot, context: seen, newest } => {
-                context.answer_written_beside(asker, dot, seen, newest)
+                context.answer_written_beside(reply_to, dot, seen, newest)
             }
             // Another replica may reach more nodes. If none does, this node coordinates the read and waits for them.
             ForwardOutcome::Found { reach, .. }
@@ -405,7 +406,7 @@ impl Forward {
                 self.tried.push(from);
                 return self.send_on(context, id, number);
             }
-            ForwardOutcome::Found { reach, object } => context.answer_found(asker, object, reach),
+            ForwardOutcome::Found { reach, object } => context.answer_found(reply_to, object, reach),
             ForwardOutcome::Failed(failure) if self.may_be_served_elsewhere(context, failure) => {
                 self.tried.push(from);
                 return self.send_on(context, id, number);

@@ -613,13 +613,13 @@ impl Put {
             // hint.
             self.copies.give_hints(context, id);
         }
-        let asker = (self.origin, self.partition);
+        let reply_to = (self.origin, self.partition);
         let mut until_us = self.deadline_us;
         if !self.is_answered {
             match self.verdict(context) {
-                Verdict::Met => match self.copies.awaits_second_zone_us(context).filter(|_| !is_over) {
-                    Some(due_us) => until_us = until_us.min(due_us),
-                    None => self.answer_written(context),
+                Verdict::Met => match self.copies.awaits_second_zone_us(context) {
+                    Some(due_us) if !is_over => until_us = until_us.min(due_us),
+                    _ => self.answer_written(context),
                 },
                 Verdict::Pending if !is_over => {}
                 _ if mutated(Mutation::TimeoutForgotten) => self.is_answered = true,
@@ -627,7 +627,7 @@ impl Put {
                 _ => {
                     assert!(self.stamped.is_some(), "only what was sent is in doubt");
                     self.is_answered = true;
-                    context.answer_failed(asker, Failure::InDoubt);
+                    context.answer_failed(reply_to, Failure::InDoubt);
                 }
             }
         }
@@ -643,9 +643,9 @@ impl Put {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
         let stamped @ Composed { dot, is_alone, beside, .. } = self.stamped.expect("a kept write has a dot");
-        let asker = (self.origin, self.partition);
+        let reply_to = (self.origin, self.partition);
         if stamped.is_late(context.common.cluster_time.uncorrected(context.now)) {
-            return context.answer_failed(asker, Failure::InDoubt);
+            return context.answer_failed(reply_to, Failure::InDoubt);
         }
         if let Some(grant) = self.grant {
             context.common.acceptor.note_committed(self.hash, dot.clock);
@@ -662,15 +662,15 @@ impl Put {
             // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
             let is_checked = self.has_value && (self.is_blind || self.grant.is_some());
             match self.beside.max(beside) {
-                Some(newest) if is_checked && context.reports_conflicts_to(asker.0) => {
-                    context.answer_written_beside(asker, dot, object.context().bytes(), newest);
+                Some(newest) if is_checked && context.reports_conflicts_to(reply_to.0) => {
+                    context.answer_written_beside(reply_to, dot, object.context().bytes(), newest);
                 }
-                _ => context.answer_written(asker, dot, true, object.context().bytes()),
+                _ => context.answer_written(reply_to, dot, true, object.context().bytes()),
             }
         } else {
             let mut seen = Vec::new();
             self.saved.context().encode(&mut seen);
-            context.answer_written(asker, dot, false, &seen);
+            context.answer_written(reply_to, dot, false, &seen);
         }
     }
 

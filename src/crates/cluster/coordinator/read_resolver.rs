@@ -244,7 +244,10 @@ impl ReadResolver {
         };
         let is_missing = |versions: &Versions| !have.is_unchanged_by(versions);
         let reference = versions_of(&self.reference);
-        let same = self.same.iter().copied().find(|same| *same != own).filter(|_| is_missing(&reference));
+        let same = match self.same.iter().find(|same| **same != own) {
+            Some(same) if is_missing(&reference) => Some(*same),
+            _ => None,
+        };
         if same.is_none()
             && !self
                 .others

@@ -39,8 +39,10 @@ impl AvoidedNodes {
     /// Starts to avoid a node.
     pub(crate) fn add(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
         let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
-        let silent_since_us =
-            self.silent_since_us(node).filter(|_| self.is_doubted(node, now_us, limits)).or(Some(now_us));
+        let silent_since_us = match self.silent_since_us(node) {
+            Some(since_us) if self.is_doubted(node, now_us, limits) => Some(since_us),
+            _ => Some(now_us),
+        };
         let has_missed_write = self.has_missed_write(node, now_us, limits);
         self.remove(node);
         if self.silent.len() == NODES_MAX {

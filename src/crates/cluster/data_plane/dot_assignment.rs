@@ -69,8 +69,10 @@ impl DotAssigner {
         if self.retired.is_some_and(|retired| dot.actor <= retired) {
             return Err(NotNow);
         }
-        let earlier = self.earlier.filter(|_| !is_owner && !mutated(Mutation::FallbackKeepsActor));
-        if earlier.is_some_and(|earlier| dot.actor <= earlier) || self.has_forgotten(dot.actor, partition, lost_by) {
+        let needs_new_actor = !is_owner
+            && !mutated(Mutation::FallbackKeepsActor)
+            && self.earlier.is_some_and(|earlier| dot.actor <= earlier);
+        if needs_new_actor || self.has_forgotten(dot.actor, partition, lost_by) {
             self.retire(dot.actor, effects);
             return Err(NotNow);
         }

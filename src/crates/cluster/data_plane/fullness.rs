@@ -73,7 +73,10 @@ impl EventContext<'_> {
     /// Reads this core's fullness from its store, and reports a change.
     #[inline]
     pub(crate) fn refresh_fullness(&mut self) -> Option<Fullness> {
-        let own = self.store.fullness().filter(|_| self.routes.supports(Feature::FullnessReports));
+        let mut own = self.store.fullness();
+        if own.is_some() && !self.routes.supports(Feature::FullnessReports) {
+            own = None;
+        }
         let reports = &mut self.common.fullness;
         if std::mem::replace(&mut reports.own, own) != own {
             reports.has_changed = true;
@@ -180,8 +183,8 @@ impl EventContext<'_> {
         };
         let is_up = |node| node == self.common.node || self.routes.is_up(node);
         let is_silent = |node| {
-            let since_us = self.common.silent.silent_since_us(node).filter(|_| self.is_doubted(node));
-            since_us.is_some_and(|since_us| since_us + silence_us <= self.now.steady_us)
+            let since_us = self.common.silent.silent_since_us(node);
+            since_us.is_some_and(|since_us| since_us + silence_us <= self.now.steady_us) && self.is_doubted(node)
         };
         least_among(&|node| is_up(node) && !is_silent(node)).or_else(|| least_among(&is_up)).flatten()
     }

@@ -476,7 +476,9 @@ impl ReadTally {
     /// data to nodes that are not asked.
     pub fn see_routes(&mut self, mark: Fingerprint) {
         let is_same = self.are_all == Some(mark) || mutated(Mutation::AbsentWithoutWitness);
-        self.are_all = self.are_all.filter(|_| is_same);
+        if !is_same {
+            self.are_all = None;
+        }
     }
 
     /// Discounts a node that cannot deliver the versions it reported.

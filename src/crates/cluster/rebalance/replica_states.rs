@@ -386,8 +386,13 @@ impl ReplicaStates {
     /// This node's state for a partition.
     #[must_use]
     pub fn own_state(&self, partition: PartitionId) -> State {
-        let as_settled = || self.silent_state(self.own).filter(|_| self.target_replicas(partition).contains(&self.own));
-        self.said_of(partition, self.own).or_else(as_settled).unwrap_or_default()
+        if let Some(state) = self.said_of(partition, self.own) {
+            return state;
+        }
+        match self.silent_state(self.own) {
+            Some(state) if self.target_replicas(partition).contains(&self.own) => state,
+            _ => State::default(),
+        }
     }
 
     /// The summary of this node's states for the membership map.

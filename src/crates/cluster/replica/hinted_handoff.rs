@@ -305,7 +305,8 @@ impl Hints {
         };
         let message = context.write_message(partition, handle.request(), &write);
         let mut is_purged = false;
-        for &node in handover.waiting.iter().filter(|_| !is_forgotten) {
+        let recipients = if is_forgotten { &[] } else { &handover.waiting[..] };
+        for &node in recipients {
             if node != context.common.node {
                 context.send(node, partition, &message);
                 continue;

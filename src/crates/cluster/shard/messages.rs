@@ -144,9 +144,9 @@ impl Parts {
         timing: Timing,
         is_refusal: bool,
     ) -> Option<Handle> {
-        let id = Handle::of_request(header.request)
-            .filter(|_| header.session == context.common.session || mutated(Mutation::StaleReplyAccepted));
-        if id.is_none() {
+        let id = Handle::of_request(header.request);
+        let is_of_this_run = header.session == context.common.session || mutated(Mutation::StaleReplyAccepted);
+        if id.is_none() || !is_of_this_run {
             context.common.counters.late_replies += 1;
             return None;
         }

@@ -72,8 +72,10 @@ impl LockSet {
 
     /// Takes the next lock to release. It is requested again later.
     pub fn next_to_yield(&mut self) -> Option<u128> {
-        let key =
-            *self.awaited.range(self.blocked.first()?..).next().filter(|_| !mutated(Mutation::LocksNeverYield))?;
+        let key = *self.awaited.range(self.blocked.first()?..).next()?;
+        if mutated(Mutation::LocksNeverYield) {
+            return None;
+        }
         self.awaited.remove(&key);
         self.held.remove(&key);
         self.wanted.insert(key);

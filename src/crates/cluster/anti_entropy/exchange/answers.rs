@@ -173,8 +173,13 @@ pub(super) fn refusal(
         ExchangeMessage::RootRead { cut, floor, .. } => {
             let is_behind = epoch_of(context.now, &context.common.limits) <= cut;
             let is_higher = floor < context.store.floor(partition) && context.routes.supports(Feature::PurgeTimes);
-            let why = is_behind.then_some(ExchangeRefusal::Behind);
-            why.or(is_higher.then_some(ExchangeRefusal::Floor))
+            if is_behind {
+                Some(ExchangeRefusal::Behind)
+            } else if is_higher {
+                Some(ExchangeRefusal::Floor)
+            } else {
+                None
+            }
         }
         ExchangeMessage::SumsRead { cut, bits, .. } => {
             let has_level = u32::from(bits) <= context.store.leaf_bits_at(partition, cut_in_use(cut));

@@ -29,7 +29,7 @@ const TAKEN_MAX: usize = 2;
 
 /// A node's pending request for a batch.
 #[derive(Debug, Clone, Copy)]
-struct Asker {
+struct BatchRequest {
     node: NodeId,
     asked: Header,
     from: u64,
@@ -39,9 +39,9 @@ struct Asker {
 
 /// The source's side: batches that other nodes have requested.
 pub(super) struct Batches {
-    waiting: VecDeque<Asker>,
+    waiting: VecDeque<BatchRequest>,
     /// Reads in flight; `None` if the requester has become unreachable.
-    reads: Slab<Option<Asker>>,
+    reads: Slab<Option<BatchRequest>>,
 }
 
 impl Batches {
@@ -57,33 +57,34 @@ impl Batches {
     /// Queues a request for the records from position `from`.
     pub(super) fn add(&mut self, context: &mut EventContext<'_>, (node, asked): (NodeId, &Header), from: u64) {
         let until_us = context.now.steady_us + context.common.limits.batch_timeout_us();
-        let asker = Asker { node, asked: *asked, from, until_us };
-        if self.asks_again(asker) {
+        let request = BatchRequest { node, asked: *asked, from, until_us };
+        if self.asks_again(request) {
             return;
         }
         if self.waiting.len() >= WAITING_MAX || context.common.limits.batches_read_max == 0 {
             return refuse(context, (node, asked), ExchangeRefusal::Records);
         }
-        self.waiting.push_back(asker);
+        self.waiting.push_back(request);
         self.go_on(context);
     }
 
     /// Whether the request repeats a pending one, which then keeps its place. A node awaits one reply per partition, so
     /// its other queued requests for that partition are dropped.
-    fn asks_again(&mut self, asker: Asker) -> bool {
-        let is_same = |other: &Asker| (other.node, other.asked.partition) == (asker.node, asker.asked.partition);
-        self.waiting.retain(|other| !is_same(other) || other.from == asker.from);
+    fn asks_again(&mut self, request: BatchRequest) -> bool {
+        let is_same =
+            |other: &BatchRequest| (other.node, other.asked.partition) == (request.node, request.asked.partition);
+        self.waiting.retain(|other| !is_same(other) || other.from == request.from);
         if let Some(other) = self.waiting.iter_mut().find(|other| is_same(other)) {
-            *other = asker;
+            *other = request;
             return true;
         }
         for slot in 0..self.reads.slots() {
             let read = self.reads.at(slot).and_then(|handle| self.reads.get(handle));
             if let Some(Some(other)) = read
                 && is_same(other)
-                && other.from == asker.from
+                && other.from == request.from
             {
-                *other = asker;
+                *other = request;
                 return true;
             }
         }
@@ -92,14 +93,14 @@ impl Batches {
 
     /// Starts as many reads as the limit allows.
     fn go_on(&mut self, context: &mut EventContext<'_>) {
-        self.waiting.retain(|asker| context.now.steady_us < asker.until_us);
+        self.waiting.retain(|request| context.now.steady_us < request.until_us);
         while !self.waiting.is_empty() {
             let Some(handle) = self.reads.reserve() else { return };
-            let asker = self.waiting.pop_front().expect("one waits");
-            *self.reads.get(handle).expect("just allocated") = Some(asker);
+            let request = self.waiting.pop_front().expect("one waits");
+            *self.reads.get(handle).expect("just allocated") = Some(request);
             let token = handle.token(0);
-            let partition = asker.asked.partition;
-            let from = asker.from;
+            let partition = request.asked.partition;
+            let from = request.from;
             context.effects.push(Effect::ReadRecords { token, partition, from });
         }
     }
@@ -113,9 +114,9 @@ impl Batches {
         next: Option<u64>,
     ) {
         let (handle, _) = Handle::of_token(token).expect("a read ends under its name");
-        let asker = self.reads.get(handle).expect("a read ends once").take();
+        let request = self.reads.get(handle).expect("a read ends once").take();
         self.reads.release(handle);
-        if let Some(Asker { node, asked, .. }) = asker {
+        if let Some(BatchRequest { node, asked, .. }) = request {
             match records {
                 Some(records) => {
                     context.common.counters.batches_sent += 1;
@@ -130,10 +131,11 @@ impl Batches {
 
     /// Drops the requests of an unreachable node.
     pub(super) fn on_unreachable(&mut self, node: NodeId) {
-        self.waiting.retain(|asker| asker.node != node);
+        self.waiting.retain(|request| request.node != node);
         for slot in 0..self.reads.slots() {
-            let read = self.reads.at(slot).and_then(|handle| self.reads.get(handle));
-            read.into_iter().for_each(|asker| *asker = asker.filter(|asker| asker.node != node));
+            if let Some(read) = self.reads.at(slot).and_then(|handle| self.reads.get(handle)) {
+                read.take_if(|request| request.node == node);
+            }
         }
     }
 }
@@ -212,26 +214,27 @@ mod tests {
     use super::*;
     use crate::base::ids::RequestId;
 
-    fn asker(node: u64, partition: PartitionId, request: u32, from: u64) -> Asker {
+    fn request(node: u64, partition: PartitionId, request: u32, from: u64) -> BatchRequest {
         let asked = Header { partition, request: RequestId(request.into()), ..Header::default() };
-        Asker { node: NodeId::new(node), asked, from, until_us: 0 }
+        BatchRequest { node: NodeId::new(node), asked, from, until_us: 0 }
     }
 
     #[test]
     fn who_asks_again_keeps_its_place() {
         let mut batches = Batches::new(&Limits { batches_read_max: 1, ..Limits::default() });
         let read = batches.reads.reserve().unwrap();
-        *batches.reads.get(read).unwrap() = Some(asker(1, 7, 1, 50));
-        batches.waiting.extend([asker(2, 7, 2, 0), asker(2, 8, 3, 0), asker(3, 7, 4, 0)]);
-        assert!(batches.asks_again(asker(1, 7, 5, 50)) && batches.asks_again(asker(2, 7, 6, 0)));
+        *batches.reads.get(read).unwrap() = Some(request(1, 7, 1, 50));
+        batches.waiting.extend([request(2, 7, 2, 0), request(2, 8, 3, 0), request(3, 7, 4, 0)]);
+        assert!(batches.asks_again(request(1, 7, 5, 50)) && batches.asks_again(request(2, 7, 6, 0)));
         assert_eq!(
             batches.reads.get(read).unwrap().unwrap().asked.request,
             RequestId(5),
             "it is answered by its new name"
         );
-        let waiting = |batches: &Batches| batches.waiting.iter().map(|asker| asker.asked.request.0).collect::<Vec<_>>();
+        let waiting =
+            |batches: &Batches| batches.waiting.iter().map(|request| request.asked.request.0).collect::<Vec<_>>();
         assert_eq!(waiting(&batches), [6, 3, 4]);
-        assert!(!batches.asks_again(asker(2, 7, 7, 99)), "another position is another request");
+        assert!(!batches.asks_again(request(2, 7, 7, 99)), "another position is another request");
         assert_eq!(waiting(&batches), [3, 4], "and the old one has no reader any more");
     }
 }

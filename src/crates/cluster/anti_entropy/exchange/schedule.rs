@@ -100,7 +100,10 @@ impl Schedule {
         if first + 1 < second {
             self.owners = (first + 1, second);
         } else {
-            std::mem::take(&mut self.has_more_owners).then_some(())?;
+            if !self.has_more_owners {
+                return None;
+            }
+            self.has_more_owners = false;
             self.owners = (0, second + 1);
         }
         Some(())

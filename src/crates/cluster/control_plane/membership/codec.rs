@@ -145,7 +145,9 @@ impl Entry {
             stamp.encode(out);
             value.encode(out);
             out.extend_from_slice(&self.incarnation_most.to_le_bytes());
-            out.extend((founding > 0).then_some(founding));
+            if founding > 0 {
+                out.push(founding);
+            }
         }
         if let Some(Register { stamp, value }) = &self.role {
             stamp.encode(out);

@@ -332,7 +332,10 @@ impl Settings {
     /// Validates and decodes settings that fill untrusted bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MapError> {
         let mut bytes = CheckedBytes::new(bytes);
-        Self::read(&mut bytes).filter(|_| bytes.rest().is_empty()).ok_or(MapError::Value(NodeId::SETTINGS))
+        match Self::read(&mut bytes) {
+            Some(settings) if bytes.rest().is_empty() => Ok(settings),
+            _ => Err(MapError::Value(NodeId::SETTINGS)),
+        }
     }
 
     fn read(bytes: &mut CheckedBytes<'_>) -> Option<Self> {

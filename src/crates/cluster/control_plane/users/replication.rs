@@ -283,8 +283,10 @@ impl UserReplication {
     fn begin_round(&mut self, now_us: u64, written: Option<UserTable>) {
         assert!(self.round.is_none(), "a node makes one change at a time");
         self.last_number += 1;
-        let replied =
-            (counts_in_reads(self.own_flags()) || written.is_some()).then_some(self.own).into_iter().collect();
+        let mut replied = BTreeSet::new();
+        if counts_in_reads(self.own_flags()) || written.is_some() {
+            replied.insert(self.own);
+        }
         let number = self.last_number;
         let until_us = now_us + ROUND_TIMEOUT_US;
         self.round = Some(Round { number, written, replied, repeat_us: now_us, until_us });

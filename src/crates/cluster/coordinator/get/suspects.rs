@@ -13,7 +13,8 @@ impl Get {
     /// The nodes whose versions or objects are outstanding.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, PartitionId)> {
         let fetched = self.tally.told().filter(|node| self.resolver.is_fetched(*node));
-        self.tally.waiting().chain(fetched).filter(|_| self.phase == Phase::Reading).map(|node| (node, self.partition))
+        let awaited = if self.phase == Phase::Reading { Some(self.tally.waiting().chain(fetched)) } else { None };
+        awaited.into_iter().flatten().map(|node| (node, self.partition))
     }
 
     /// Waits longer for a node that has queued the fetch of a large object. Returns false if that is no longer wanted.

@@ -273,18 +273,20 @@ fn read_own(
     let own_last = command.own_last.filter(|own| own.clock > context.store.settled_to(key.partition));
     if out.len() == start {
         context.common.held.look_up(&*context.store, key);
-        return (context.common.held.versions.is_empty() && own_last.is_none())
-            .then_some(None)
-            .ok_or(SlowPath::IsUnusual);
+        let is_absent = context.common.held.versions.is_empty() && own_last.is_none();
+        return if is_absent { Ok(None) } else { Err(SlowPath::IsUnusual) };
     }
     let object = ObjectView::checked_before(&out[start..]);
     let has_own = own_last.is_none_or(|own| object.context().covers(own));
-    object.only_sibling().filter(|_| has_own).map(|only| Some(only.dot)).ok_or(SlowPath::IsUnusual)
+    match object.only_sibling() {
+        Some(only) if has_own => Ok(Some(only.dot)),
+        _ => Err(SlowPath::IsUnusual),
+    }
 }
 
-fn answer(context: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u8]) {
+fn answer(context: &mut EventContext<'_>, reply_to: (Origin, PartitionId), object: &[u8]) {
     context.common.counters.gets += 1;
-    context.answer_found(asker, object, Reach::Owners);
+    context.answer_found(reply_to, object, Reach::Owners);
 }
 
 impl Requests {

@@ -34,9 +34,9 @@ impl Requests {
         deletes: bool,
         sender_mark: Option<Fingerprint>,
     ) {
-        let asker = (command.origin, command.key.partition);
+        let reply_to = (command.origin, command.key.partition);
         let id = if self.has_room(context, 0) { self.proposers.reserve() } else { None };
-        let Some(id) = id else { return context.answer_failed(asker, Failure::Busy) };
+        let Some(id) = id else { return context.answer_failed(reply_to, Failure::Busy) };
         let hash = command.key.hash;
         if command.origin.is_forward() {
             // The sending core runs one round per key at a time, so it has abandoned its previous one.
@@ -60,16 +60,16 @@ impl Requests {
     /// Starts the accept phase with the client's write.
     pub(crate) fn on_accept(&mut self, context: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let hash = command.write.key.hash;
-        let asker = (command.origin, command.write.key.partition);
+        let reply_to = (command.origin, command.write.key.partition);
         let holder = self.lease_holder(context, hash, requester);
         let is_expected = |id: &Handle| self.proposers.get(*id).is_some_and(|held| held.expects_write(command.origin));
         let Some(round_id) = holder.filter(is_expected) else {
-            return context.answer_failed(asker, Failure::NotCoordinating);
+            return context.answer_failed(reply_to, Failure::NotCoordinating);
         };
         let bytes = command.write.bytes();
         if !context.common.limits.takes_value(command.write.wanted.value) {
             self.on_release(context, requester, hash);
-            return context.answer_failed(asker, Failure::TooLarge);
+            return context.answer_failed(reply_to, Failure::TooLarge);
         }
         context.common.retry_budget.note_write(hash);
         let has_room = self.has_room(context, bytes);
@@ -86,12 +86,12 @@ impl Requests {
         context.refresh_fullness();
         if !command.write.wanted.only_removes() && !context.can_propose() {
             self.after_round(context, round_id);
-            return context.answer_failed(asker, Failure::NotCoordinating);
+            return context.answer_failed(reply_to, Failure::NotCoordinating);
         }
         let put_id = if has_room { self.puts.reserve() } else { None };
         let Some(id) = put_id else {
             self.after_round(context, round_id);
-            return context.answer_failed(asker, Failure::Busy);
+            return context.answer_failed(reply_to, Failure::Busy);
         };
         let put = self.puts.get(id).expect("just allocated");
         put.begin(context, command);
@@ -110,9 +110,9 @@ impl Requests {
         command: &PutCommand<'_>,
         base: Base,
     ) {
-        let asker = (command.origin, command.write.key.partition);
+        let reply_to = (command.origin, command.write.key.partition);
         if !self.has_room(context, command.write.bytes()) {
-            return context.answer_failed(asker, Failure::Busy);
+            return context.answer_failed(reply_to, Failure::Busy);
         }
         let Key { partition, hash, .. } = command.write.key;
         let would_overtake = self.queue.is_taken(hash) || self.queue.is_taken(queue_of(hash));
@@ -123,7 +123,7 @@ impl Requests {
             }
             _ => None,
         };
-        let Some((grant, healthy)) = proposal else { return context.answer_failed(asker, Failure::NotCoordinating) };
+        let Some((grant, healthy)) = proposal else { return context.answer_failed(reply_to, Failure::NotCoordinating) };
         self.digest_reads.send_before_write(context, hash);
         context.common.retry_budget.note_write(hash);
         context.common.counters.claims += 1;

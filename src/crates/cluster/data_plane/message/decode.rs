@@ -44,7 +44,10 @@ impl<'a> Unverified<'a> {
             header[1],
             kind::WRITE | kind::VERSION_READ | kind::PREPARE | kind::FORWARD_PUT | kind::FORWARD_GET
         );
-        let hash = body.first_chunk().filter(|_| needs_store)?;
+        if !needs_store {
+            return None;
+        }
+        let hash = body.first_chunk()?;
         Some((u16::from_le_bytes([header[2], header[3]]), u128::from_le_bytes(*hash)))
     }
 

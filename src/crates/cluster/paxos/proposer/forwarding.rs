@@ -129,10 +129,10 @@ impl Proposer {
         if self.phase == Phase::Writing {
             context.common.leases.end_transfer(self.hash, context.now.steady_us);
         }
-        let asker = (self.origin, self.partition);
+        let reply_to = (self.origin, self.partition);
         match (self.phase, *outcome) {
             (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
-                context.answer_found(asker, object, reach);
+                context.answer_found(reply_to, object, reach);
                 self.hold(context, object.len());
             }
             (Phase::Asking, ForwardOutcome::Prepared { ballot, reach, object }) => {
@@ -153,15 +153,15 @@ impl Proposer {
             }
             (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context: seen }) => {
                 self.phase = Phase::Done;
-                context.answer_written(asker, dot, is_alone, seen);
+                context.answer_written(reply_to, dot, is_alone, seen);
             }
             (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context: seen, newest }) => {
                 self.phase = Phase::Done;
-                context.answer_written_beside(asker, dot, seen, newest);
+                context.answer_written_beside(reply_to, dot, seen, newest);
             }
             (Phase::Validating, ForwardOutcome::Found { reach, .. }) => {
                 self.phase = Phase::Done;
-                context.answer_found(asker, &[], reach);
+                context.answer_found(reply_to, &[], reach);
             }
             (Phase::Writing | Phase::Validating, ForwardOutcome::NotCarriedOut(_)) => {
                 self.fail(context, Failure::NotCoordinating)

@@ -154,7 +154,11 @@ impl Proposer {
     ) -> Option<Grant> {
         assert!(self.phase == Phase::Held, "accept follows a successful prepare");
         let grant = if self.through.is_some() {
-            self.own_grant(context, write).filter(|_| has_room)?
+            let grant = self.own_grant(context, write)?;
+            if !has_room {
+                return None;
+            }
+            grant
         } else {
             let extended_until_us =
                 transfer_us(write.bytes()).and_then(|_| context.common.leases.extended_until_us(self.hash));

@@ -78,14 +78,14 @@ impl Proposer {
             expect_accept(context, self.partition, self.hash);
             return self.promised.push(from);
         }
-        match first_to_ask(context, acceptors).filter(|_| acceptors.len() > self.needed()) {
-            Some(first) => {
+        match first_to_ask(context, acceptors) {
+            Some(first) if acceptors.len() > self.needed() => {
                 self.send_prepare(context, id, &[first]);
                 let hedge_us = context.now.steady_us + context.hedge_after_us(first);
                 self.asked = Asked::One { first, hedge_us };
                 self.wake_us = self.wake_us.min(hedge_us);
             }
-            None => self.send_prepare(context, id, acceptors),
+            _ => self.send_prepare(context, id, acceptors),
         }
     }
 
