@@ -194,9 +194,8 @@ pub(super) fn combine_writes(kind: Kind, replies: Vec<ReplyBytes>) -> Vec<u8> {
 
 fn combine(kind: Kind, replies: Vec<ReplyBytes>, writes: bool) -> Vec<u8> {
     let mut gather = Gather::new(kind, (ReplyTo::Nobody, Protocol::Resp2), (replies.len(), writes), 0);
-    for (part, reply) in (0..).zip(replies) {
-        gather.fill(part, &reply);
-    }
+    gather.parts = replies.into_iter().map(Some).collect();
+    gather.missing = 0;
     let mut out = Vec::new();
     gather.finish(&mut out);
     out

@@ -38,20 +38,31 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut scan = BaseScan::new(position, only_node, options.count);
         scan.only_core = (extent == Extent::Core).then_some(self.core.number);
         let query = Query { of_type: scan_options::wanted_type(args), ..self.query(options.pattern) };
-        // A SCAN whose first step lacks a quorum counts as rejected, not as failed.
-        if let ScanStep::Ask { from, end, count, .. } = scan.next(&coverage)
-            && let Err(text) = Listing::of_step(&self.core.view_for_jobs(), query.clone(), Step { from, end, count })
-        {
-            return self.refuse(&text);
+        let mut first = None;
+        if let ScanStep::Ask { from, end, count, .. } = scan.next(&coverage) {
+            // The first step is planned here, so that a SCAN without a quorum counts as rejected, not as failed.
+            match Listing::of_step(&self.core.view_for_jobs(), query.clone(), Step { from, end, count }) {
+                Ok(listing) => first = Some(listing),
+                Err(text) => return self.refuse(&text),
+            }
         }
-        self.spawn(row.name, scan_all_replicas(self.core.jobs.io(), query, scan, coverage));
+        self.spawn(row.name, scan_all_replicas(self.core.jobs.io(), query, scan, coverage, first));
     }
 }
 
 /// The coverage stays that of the SCAN's beginning. The next SCAN takes the current one.
-async fn scan_all_replicas(io: Io, query: Query, scan: BaseScan, coverage: Arc<Coverage>) -> JobResult {
+async fn scan_all_replicas(
+    io: Io,
+    query: Query,
+    scan: BaseScan,
+    coverage: Arc<Coverage>,
+    mut first: Option<Listing>,
+) -> JobResult {
     let list_step = async |_, step| {
-        let listing = Listing::of_step(&io.view(), query.clone(), step)?;
+        let listing = match first.take() {
+            Some(listing) => listing,
+            None => Listing::of_step(&io.view(), query.clone(), step)?,
+        };
         listing.run_step(&io).await
     };
     let (keys, cursor) = walk(scan, &coverage, list_step).await?;
