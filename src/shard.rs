@@ -294,12 +294,11 @@ impl<D: Disk> Shard<D> {
 
     /// Continues the multi-round commands whose current round has ended.
     fn go_on_with_rounds(&mut self) {
-        while let Some((session, number, replies)) = self.routing.next_ended_round() {
+        while let Some((session, number, result)) = self.routing.rounds.next_ended() {
             let Self { core, clients, routing, execution, links, .. } = self;
             core.start_timing();
             let requester = &mut clients.session(session).requester;
-            if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, replies)
-            {
+            if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, result) {
                 let (core, _, mut router) = self.layers();
                 router.reply(core, to, &reply);
             } else {
@@ -516,7 +515,7 @@ impl<D: Disk> Shard<D> {
             let (core, execution, mut router) = self.layers();
             execution.take_memory_grants(core, &mut router);
         }
-        self.routing.expire_pops(self.core.now_us());
+        self.routing.rounds.expire_pops(self.core.now_us());
         self.commit_open_batches(false);
         self.step_trees();
         self.wake_waiters();
@@ -564,7 +563,7 @@ impl<D: Disk> Shard<D> {
         let until = |deadline_us: u64| Duration::from_micros(deadline_us.saturating_sub(self.core.now_us()));
         let write_due_us = self.execution.engine().delayed_write_due_us(self.core.now_us());
         let deadlines = [
-            self.routing.blocked.next_deadline_us(),
+            self.routing.rounds.next_deadline_us(),
             write_due_us,
             self.core.jobs.next_due_us(),
             self.core.interception.deadline_us(self.core.now_us()),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::clients::Clients;
 use super::core::Core;
 use super::execution::Answers;
-use super::execution::request::{Reply, ReplyTo};
+use super::execution::request::{Reply, ReplyBytes, ReplyTo};
 use super::links::Links;
 use super::routing::Routing;
 use crate::peers::Channel;
@@ -61,7 +61,7 @@ impl ReplyRouter<'_> {
             ReplyTo::Gather { gather, part } => {
                 let Some(merged) = self.routing.fill(gather, part, reply) else { return };
                 if let ReplyTo::Rounds { number } = merged.to() {
-                    return self.routing.end_round(number, merged.into_parts());
+                    return self.routing.rounds.end_step(number, merged.into_parts());
                 }
                 if let Some(job) = core.jobs.take_waiter(gather) {
                     return core.answer_job(job, merged.into_parts());
@@ -71,9 +71,10 @@ impl ReplyRouter<'_> {
                     Reply::Ready
                 });
             }
+            ReplyTo::Rounds { number } => self.routing.rounds.end_step(number, vec![ReplyBytes::from_slice(reply)]),
             ReplyTo::Peer { part } => self.routing.parts.answer(core, self.links, part, reply),
             ReplyTo::Session { .. } | ReplyTo::Core { .. } => unreachable!("these were written where they leave"),
-            _ => unreachable!("rounds and jobs get their replies through a gather"),
+            _ => unreachable!("jobs get their replies through a gather"),
         }
     }
 }

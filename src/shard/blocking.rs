@@ -50,7 +50,7 @@ impl<D: Disk> Shard<D> {
         match blocking::parse_unblock(request.args) {
             Ok((client, is_error)) => {
                 let why = if is_error { Unblock::Error } else { Unblock::Timeout };
-                writer::integer(&mut reply, self.routing.unblock(client, why).into());
+                writer::integer(&mut reply, self.routing.rounds.unblock(client, why).into());
             }
             Err(text) => writer::error(&mut reply, text),
         }
@@ -61,7 +61,7 @@ impl<D: Disk> Shard<D> {
 
     fn on_signal(&mut self, signal: &Signal<'_>) {
         if signal.kind == SignalKind::Wake {
-            return self.routing.wake(signal.waiter.client, signal.name);
+            return self.routing.rounds.wake(signal.waiter.client, signal.name);
         }
         if signal.kind == SignalKind::Published {
             return self.on_published(signal);
@@ -147,14 +147,14 @@ impl<D: Disk> Shard<D> {
         if requester.has_pop {
             self.core.node.abandoned_pops.on_closed(client);
         }
-        if self.routing.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {
+        if self.routing.rounds.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {
             self.clients.close_after_replies(index);
         }
     }
 
     /// Ends the waits of all clients that are being closed.
     pub(super) fn unblock_closed(&mut self) {
-        for index in self.routing.blocked_sessions() {
+        for index in self.routing.rounds.blocked_sessions() {
             if self.clients.session(index).is_over() {
                 self.unblock_session(index);
             } else {

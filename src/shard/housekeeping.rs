@@ -152,7 +152,7 @@ impl<D: Disk> Shard<D> {
             Drain::Clients | Drain::OtherCores => {
                 let mesh = &self.routing.mesh;
                 // An abandoned client may wait for ever, for example for a control plane that stopped on a full disk.
-                let is_idle = || self.execution.is_idle() && !self.routing.has_submitted();
+                let is_idle = || self.execution.is_idle() && !self.routing.rounds.has_submitted();
                 if self.clients.is_empty() || self.has_abandoned_clients && is_idle() {
                     self.drain = Drain::OtherCores;
                 }

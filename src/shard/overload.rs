@@ -48,7 +48,7 @@ impl<D: Disk> Shard<D> {
         !self.execution.is_stalled()
             && !self.execution.has_backlog()
             && !self.routing.mesh.any_congested()
-            && self.routing.may_submit()
+            && self.routing.rounds.may_submit()
     }
 
     /// Serves waiting sessions while there is capacity and time, and then sheds those that have waited too long.

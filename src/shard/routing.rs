@@ -52,12 +52,12 @@ pub mod wide;
 #[doc(hidden)]
 pub use crate::compat::in_routing::*;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use annulus_net::resp::{Protocol, writer};
 
 use super::core::Core;
-use super::execution::request::{Parked, ReplyBytes, ReplyTo, Request};
+use super::execution::request::{Parked, ReplyTo, Request};
 use super::slab::Slab;
 use crate::commands::Args;
 use crate::commands::consistency::ClientOptions;
@@ -66,8 +66,7 @@ use crate::node::telemetry::metrics::Metric;
 use gather::Gather;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
-use rounds::MultiStepCommand;
-use rounds::pop::BlockedClients;
+use rounds::MultiStepCommands;
 
 /// One core's routing state: its queues to other cores, and its multi-part commands in flight.
 pub struct Routing {
@@ -76,15 +75,9 @@ pub struct Routing {
     pub(super) gathers: Slab<Gather>,
     /// The sum of their estimated sizes.
     expected_bytes: usize,
-    /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
-    rounds: Slab<MultiStepCommand>,
-    ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
-    /// Those that wait for a transaction, by session and in order, and the bytes of these transactions.
-    submitted: BTreeMap<u32, VecDeque<u32>>,
-    submitted_bytes: usize,
+    pub(super) rounds: MultiStepCommands,
     /// Before this time the core does not warn again of a transaction that exceeds a limit.
     next_fallback_warning_us: u64,
-    pub(super) blocked: BlockedClients,
     /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
     /// Admin requests that wait for the control plane.
@@ -105,12 +98,8 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             expected_bytes: 0,
-            rounds: Slab::default(),
-            ended_rounds: VecDeque::new(),
-            submitted: BTreeMap::new(),
-            submitted_bytes: 0,
+            rounds: MultiStepCommands::default(),
             next_fallback_warning_us: 0,
-            blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),
             function_reads: functions::LibraryReads::default(),

@@ -26,7 +26,7 @@ impl<D: Disk> Shard<D> {
                 self.answer_escalated(&escalated);
             }
             TransactionEvent::Ended { ticket, ending, timeline } => {
-                self.routing.on_transaction_ended(ticket, ending, timeline);
+                self.routing.rounds.on_transaction_ended(ticket, ending, timeline);
             }
             TransactionEvent::List { token, database, pattern } => {
                 let job = list_for_script(self.core.jobs.io(), token, database, pattern);

@@ -223,7 +223,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Begins a transaction, and puts every barrier behind it.
     #[inline(never)]
     fn run_transaction(&mut self, row: &'static Row, args: Args<'_>, options: AtomicOptions) -> Blocked {
-        if !self.routing.may_submit() {
+        if !self.routing.rounds.may_submit() {
             return Blocked::Busy;
         }
         let before = self.requester.transactions;

@@ -1,16 +1,20 @@
-//! Multi-round commands: EXEC, WATCH, MSETNX. A round runs units (commands on one key each), and its replies decide the
-//! next round.
+//! Commands of several steps that belong to a client's session: EXEC, WATCH, MSETNX, blocking pops and their relatives.
+//! The result of each [`Step`] decides the next one.
 //!
 //! ```text
-//! a round: units ─▶ their cores ─▶ all have answered ─▶ the next round, or the reply
+//! a round:        units (commands on one key each) ─▶ their cores ─▶ all have answered ─┐
+//! a transaction:  its coordinator ─▶ it has ended ──────────────────────────────────────┼─▶ the next step, or the reply
+//! a job:          its own rounds ─▶ its result ─────────────────────────────────────────┘
 //! ```
 //!
-//! * `atomic`: a transaction, which takes the place of a round.
-//! * `transaction`: EXEC and WATCH, and their rounds in per-key mode.
-//! * `new_keys`: the rounds of MSETNX.
+//! Each [`Kind`] of command keeps its state in its own file:
+//!
+//! * `atomic`: a command that runs as a transaction.
+//! * `transaction`: MULTI's queue, EXEC, and its rounds in per-key mode.
+//! * `watch`: WATCH, and reads of watched keys.
 //! * `combine`: commands that read several keys, such as SINTER.
 //! * `pop`: pops from the first of several keys, and blocking pops.
-//! * `trace`: the one round of DYN.TRACE.
+//! * `new_keys` and `trace`: MSETNX and DYN.TRACE. They are rare, so they are jobs, which cost more for each round.
 //!
 //! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
 //! command waits for that, unless the command has only one round.
@@ -21,6 +25,12 @@ mod new_keys;
 pub(in crate::shard) mod pop;
 mod trace;
 mod transaction;
+mod units;
+mod watch;
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
 
 use annulus_engine::Disk;
 use annulus_net::resp::Protocol;
@@ -37,17 +47,30 @@ use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
-use crate::commands::transaction::{Form, form};
+use crate::commands::transaction::{Form, Transaction, form};
 use crate::commands::unit::Unit;
+use crate::node::core_map::CoreMap;
 use crate::node::slot;
 use crate::shard::clients::replies::ReplyKind;
 use crate::shard::clients::session::Alone;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
-use atomic::{Purpose, Submitted};
+use crate::shard::jobs::JobResult;
+use crate::shard::slab::Slab;
+use atomic::{Ended, Purpose, Submissions};
 use combine::Combine;
-use new_keys::NewKeys;
-use pop::Pop;
+use pop::{BlockedClients, Pop};
 use transaction::Plan;
+use watch::Watch;
+
+/// A core's commands of several steps.
+#[derive(Default)]
+pub(in crate::shard) struct MultiStepCommands {
+    commands: Slab<MultiStepCommand>,
+    /// The commands whose step has ended, by their index.
+    ended: VecDeque<(u32, StepResult)>,
+    submissions: Submissions,
+    blocked: BlockedClients,
+}
 
 /// A command of several steps in flight.
 pub struct MultiStepCommand {
@@ -56,8 +79,8 @@ pub struct MultiStepCommand {
     slot: u32,
     is_muted: bool,
     reply_as: (Protocol, ClientOptions),
-    job: Job,
-    submitted: Option<Box<Submitted>>,
+    /// It is taken out while the next step is decided.
+    kind: Option<Kind>,
     /// The coordinator holds back the client's later transactions until it ends.
     resumes_pipeline: bool,
 }
@@ -66,20 +89,35 @@ pub struct MultiStepCommand {
 #[doc(hidden)]
 pub use MultiStepCommand as Rounds;
 
-enum Job {
+enum Kind {
     Atomic(Purpose),
     PerKey(Plan),
-    NewKeys(NewKeys),
+    Watch(Watch),
     Combine(Combine),
     Pop(Box<Pop>),
     Trace,
+    /// The result of its job is the reply.
+    Job,
 }
 
-/// The step after a round.
-enum Next {
+enum Step {
+    /// These units run concurrently.
     Round(Vec<Unit>),
-    /// The client is blocked, or a transaction is in flight.
+    Transaction(Arc<Transaction>),
+    /// A job, with its name. Its result is the step's only reply.
+    Job(&'static str, Pin<Box<dyn Future<Output = JobResult>>>),
+    /// The client is blocked. The step ends without a reply.
     Wait,
+}
+
+pub(in crate::shard) enum StepResult {
+    Replies(Vec<ReplyBytes>),
+    Transaction(Box<Ended>),
+}
+
+/// What follows a step.
+enum Next {
+    Step((Kind, Step)),
     End(Ending),
 }
 
@@ -97,27 +135,42 @@ struct Ending {
 }
 
 impl Next {
-    fn reply(reply: &[u8]) -> Self {
-        Self::End(Ending { reply: reply.to_vec(), ..Ending::default() })
+    fn reply(reply: Vec<u8>) -> Self {
+        Self::End(Ending { reply, ..Ending::default() })
+    }
+}
+
+impl MultiStepCommands {
+    /// Records the replies of a command's round or job.
+    pub(in crate::shard) fn end_step(&mut self, number: u32, replies: Vec<ReplyBytes>) {
+        self.ended.push_back((number, StepResult::Replies(replies)));
+    }
+
+    /// Takes the next step that has ended: the command's session and index, and the step's result.
+    #[inline]
+    pub(in crate::shard) fn next_ended(&mut self) -> Option<(u32, u32, StepResult)> {
+        let (number, result) = self.ended.pop_front()?;
+        Some((self.commands.get(number).session, number, result))
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
     }
 }
 
 impl Routing {
-    /// Records that all units of a round have replied.
-    pub(in crate::shard) fn end_round(&mut self, number: u32, replies: Vec<ReplyBytes>) {
-        self.ended_rounds.push_back((number, replies));
-    }
-
     /// Whether a command is ready for its next round.
     pub fn has_ended_round(&self) -> bool {
-        !self.ended_rounds.is_empty()
+        !self.rounds.ended.is_empty()
     }
+}
 
-    /// Takes the next completed round: the command's session and index, and the units' replies.
-    pub(in crate::shard) fn next_ended_round(&mut self) -> Option<(u32, u32, Vec<ReplyBytes>)> {
-        let (number, replies) = self.ended_rounds.pop_front()?;
-        Some((self.rounds.get_mut(number).session, number, replies))
-    }
+/// A unit as a request for the core of its key. `args` are the unit's arguments.
+fn request_of<'a>(map: &CoreMap, reply_as: (Protocol, ClientOptions), args: Args<'a>) -> (u16, Request<'a>) {
+    let (database, key) = Database::split(args[1]);
+    let partition = slot::partition(slot::of_key(key), map.partitions());
+    (map.core_of(partition), Request::new(table::unit(), reply_as, database, partition, args))
 }
 
 impl<D: Disk> Dispatch<'_, D> {
@@ -141,8 +194,7 @@ impl<D: Disk> Dispatch<'_, D> {
         match form(row, args) {
             Form::OneKey if !may_block(row, args) => self.route_key(row, args, raw),
             Form::PerKey if row.several_keys().is_some_and(|several| several.usage == KeyUsage::Combine) => {
-                let (job, first) = Combine::begin(self.requester.client.database, row, args);
-                self.begin_rounds(job, &first, true);
+                self.begin(Combine::begin(self.requester.client.database, row, args), true);
             }
             Form::AtomicOnly if !self.admit_transaction(row) => {}
             Form::AtomicOnly if !may_block(row, args) => {
@@ -155,85 +207,96 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// The client as the parts of its command see it. Attributes belong to whole replies.
     fn reply_as(&self) -> (Protocol, ClientOptions) {
-        let (protocol, mut asker) = self.requester.client.reply_as();
-        asker.consistency.attributes = false;
-        (protocol, asker)
+        let (protocol, mut options) = self.requester.client.reply_as();
+        options.consistency.attributes = false;
+        (protocol, options)
     }
 
-    /// Begins a command. With `holds_client` the client's next command waits for its end.
-    fn begin_rounds(&mut self, job: Job, first: &[Unit], holds_client: bool) {
-        let number = self.add_job(job, holds_client);
-        self.begin_round(number, first);
-    }
-
-    /// Reserves a command's reply slot, and returns the command's index.
-    fn add_job(&mut self, job: Job, holds_client: bool) -> u32 {
+    /// Reserves a command's reply slot, and begins its first step. With `holds_client` the client's next command waits for
+    /// its end.
+    fn begin(&mut self, first: (Kind, Step), holds_client: bool) {
         let reply_as = self.reply_as();
         let requester = &mut *self.requester;
-        let session = requester.index;
-        let slot = requester.replies.reserve();
-        let is_muted = requester.client.is_muted();
         assert!(requester.alone.is_none(), "a client that is held runs no command");
-        requester.alone = holds_client.then_some(Alone::Runs);
-        self.routing.rounds.insert(MultiStepCommand {
-            session,
-            slot,
-            is_muted,
+        if holds_client {
+            requester.alone = Some(Alone::Runs);
+        }
+        let number = self.routing.rounds.commands.insert(MultiStepCommand {
+            session: requester.index,
+            slot: requester.replies.reserve(),
+            is_muted: requester.client.is_muted(),
             reply_as,
-            job,
-            submitted: None,
+            kind: None,
             resumes_pipeline: false,
-        })
+        });
+        self.begin_step(number, first);
+    }
+
+    fn begin_step(&mut self, number: u32, (kind, step): (Kind, Step)) {
+        self.routing.rounds.commands.get_mut(number).kind = Some(kind);
+        match step {
+            Step::Round(units) => self.begin_round(number, &units),
+            Step::Transaction(transaction) => self.submit(number, transaction),
+            Step::Job(name, job) => {
+                let id = self.core.jobs.add_command(name, ReplyTo::Rounds { number }, job);
+                self.core.jobs.start(id);
+            }
+            Step::Wait => {}
+        }
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) {
         if units.is_empty() {
-            return self.routing.end_round(number, Vec::new());
+            return self.routing.rounds.end_step(number, Vec::new());
         }
-        let (protocol, asker) = self.routing.rounds.get_mut(number).reply_as;
-        let to = (ReplyTo::Rounds { number }, protocol);
+        let command = self.routing.rounds.commands.get(number);
+        let reply_as = command.reply_as;
+        let to = (ReplyTo::Rounds { number }, reply_as.0);
         let mut gather = Gather::new(GatherKind::Positions, to, (units.len(), true), 0);
         // The round that writes has one unit.
-        if units.len() > 1 && matches!(self.routing.rounds.get_mut(number).job, Job::Combine(_)) {
+        if units.len() > 1 && matches!(command.kind, Some(Kind::Combine(_))) {
             gather.limit_to(self.core.node.memory_budget.command_bytes_max() / Combine::COPIES);
         }
         let gather = self.routing.gathers.insert(gather);
         for (part, unit) in (0..).zip(units) {
-            let (database, key) = Database::split(&unit.name);
-            let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
-            let args = &unit.arguments();
-            let request = Request::new(table::unit(), (protocol, asker), database, partition, args);
-            let core = self.core.map.core_of(partition);
+            let args = unit.arguments();
+            let (core, request) = request_of(&self.core.map, reply_as, &args);
             self.routing.run_on(self.core, core, &request, ReplyTo::Gather { gather, part });
         }
     }
 
-    /// Continues the client's command after a round. After the last round, returns the destination and the reply.
-    pub(in crate::shard) fn go_on(&mut self, number: u32, replies: Vec<ReplyBytes>) -> Option<(ReplyTo, Vec<u8>)> {
-        let next = match &mut self.routing.rounds.get_mut(number).job {
-            Job::Atomic(purpose) => {
-                let purpose = std::mem::replace(purpose, Purpose::Command);
-                self.end_atomic(number, purpose)
-            }
-            Job::PerKey(plan) => plan.next(replies, &mut self.requester.client),
-            Job::NewKeys(keys) => keys.next(&replies),
-            Job::Combine(combine) => combine.next(self.core, &replies),
-            Job::Trace => trace::end(&replies[0]),
-            Job::Pop(_) => self.continue_pop(number, &replies),
+    /// Continues the client's command after a step. After the last step, returns the destination and the reply.
+    pub(in crate::shard) fn go_on(&mut self, number: u32, result: StepResult) -> Option<(ReplyTo, Vec<u8>)> {
+        if let StepResult::Transaction(ended) = &result {
+            self.release_transaction(ended);
+        }
+        let kind = self.routing.rounds.commands.get_mut(number).kind.take().expect("a command has one step at a time");
+        let next = match (kind, result) {
+            (Kind::Pop(pop), result) => self.continue_pop(number, pop, result),
+            (Kind::Atomic(purpose), StepResult::Transaction(ended)) => self.end_atomic(number, purpose, *ended),
+            (Kind::PerKey(plan), StepResult::Replies(replies)) => plan.next(replies),
+            (Kind::Watch(watch), StepResult::Replies(replies)) => watch.end(&replies, &mut self.requester.client),
+            (Kind::Combine(combine), StepResult::Replies(replies)) => combine.next(self.core, &replies),
+            (Kind::Trace, StepResult::Replies(replies)) => trace::end(&replies[0]),
+            (Kind::Job, StepResult::Replies(replies)) => Next::reply(replies[0].to_vec()),
+            _ => unreachable!("a command gets the result of its own step"),
         };
-        let ending = match next {
-            Next::End(ending) => ending,
-            Next::Wait => return None,
-            Next::Round(units) => {
-                assert!(self.requester.alone.is_some(), "no later command of the client has overtaken this round");
-                self.begin_round(number, &units);
-                return None;
+        match next {
+            Next::End(ending) => Some(self.end(number, ending)),
+            Next::Step(next) => {
+                assert!(self.requester.alone.is_some(), "no later command of the client has overtaken this step");
+                self.begin_step(number, next);
+                None
             }
-        };
-        let MultiStepCommand { session, slot, is_muted, resumes_pipeline, reply_as: (_, asker), .. } =
-            self.routing.rounds.remove(number);
+        }
+    }
+
+    /// Ends a command, and returns the destination and the reply.
+    fn end(&mut self, number: u32, ending: Ending) -> (ReplyTo, Vec<u8>) {
+        let MultiStepCommand { session, slot, is_muted, resumes_pipeline, .. } =
+            self.routing.rounds.commands.remove(number);
         if resumes_pipeline {
-            self.execution.transactions.resume_pipeline(self.requester.coordinator, asker.client);
+            self.execution.transactions.resume_pipeline(self.requester.coordinator, self.requester.client.id);
         }
         if ending.is_in_doubt {
             self.requester.promises.on_reply(&mut self.requester.replies, ReplyKind::InDoubt);
@@ -241,12 +304,12 @@ impl<D: Disk> Dispatch<'_, D> {
         let to = ReplyTo::Session { session, slot };
         if ending.rest.is_empty() {
             self.publish_messages(&ending, 0);
-            return Some((to, if is_muted { Vec::new() } else { ending.reply }));
+            return (to, if is_muted { Vec::new() } else { ending.reply });
         }
         // A published message may be queued behind the reserved slot by now, and must not come between the parts of the
         // reply.
         self.reply_in_parts(&ending, is_muted);
-        Some((to, Vec::new()))
+        (to, Vec::new())
     }
 
     /// Answers EXEC, and runs its commands without a key as if the client sent them now.

@@ -2,17 +2,18 @@
 //!
 //! Invariant: only a transaction that has certainly changed nothing runs again in per-key mode (rule TX17).
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
-use annulus_net::resp::writer;
+use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
 use super::combine::Combine;
-use super::new_keys::NewKeys;
-use super::transaction::Exec;
-use super::{Ending, Job, Next, trace};
+use super::transaction::{Exec, Plan};
+use super::{Ending, Kind, MultiStepCommands, Next, Step, StepResult, new_keys, trace};
+use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::refusals::OLD_MEMBER;
 use crate::commands::table::{self, Command, Route, Row};
@@ -20,9 +21,9 @@ use crate::commands::transaction::{Ending as Outcome, RefusalKind, Statement, Tr
 use crate::commands::{Args, scripts};
 use crate::limits;
 use crate::shard::clients::session::Alone;
+use crate::shard::core::Core;
 use crate::shard::execution::escalation::{coordinator_of, start_timing_of};
 use crate::shard::execution::transaction::Timeline;
-use crate::shard::routing::Routing;
 use crate::shard::routing::atomicity::{AtomicOptions, FallbackCause, supports_transactions};
 use crate::shard::routing::dispatch::{Dispatch, check_keys};
 use crate::shard::routing::traces::TraceOrigin;
@@ -35,33 +36,62 @@ pub(super) enum Purpose {
     Trace(TraceOrigin),
 }
 
-/// A transaction in flight.
-pub(super) struct Submitted {
-    transaction: Arc<Transaction>,
+/// The transactions that this core's clients have in flight.
+#[derive(Default)]
+pub(super) struct Submissions {
+    /// Those of each session, in order.
+    by_session: BTreeMap<u32, VecDeque<Submitted>>,
     bytes: usize,
-    ended: Option<(Outcome, Timeline)>,
 }
 
-/// Why a transaction that has ended like this runs again in per-key mode; `None` if it does not.
-pub(super) fn fallback_cause(transaction: &Transaction, outcome: &Outcome) -> Option<FallbackCause> {
-    if !transaction.has_per_key_form {
-        return None;
+struct Submitted {
+    /// The index of its command.
+    number: u32,
+    transaction: Arc<Transaction>,
+    ended: Option<Box<Ended>>,
+}
+
+/// A transaction that has ended.
+pub(in crate::shard) struct Ended {
+    transaction: Arc<Transaction>,
+    outcome: Outcome,
+    timeline: Timeline,
+}
+
+/// The memory that a transaction counts as.
+fn bytes_of(transaction: &Transaction) -> usize {
+    let statements = transaction.statements.iter().map(|it| size_of::<Statement>() + it.args.bytes());
+    let keys = transaction.keys.iter().map(|name| size_of_val(name) + name.len());
+    size_of::<Transaction>() + statements.chain(keys).sum::<usize>()
+}
+
+impl Ended {
+    /// Why it runs again in per-key mode; `None` if it does not.
+    pub(super) fn fallback_cause(&self) -> Option<FallbackCause> {
+        if !self.transaction.has_per_key_form {
+            return None;
+        }
+        let needs_majority = self.transaction.without_majority == WithoutMajority::Refused;
+        match &self.outcome {
+            Outcome::Refused(refusal) => match refusal.kind {
+                RefusalKind::NoQuorum | RefusalKind::Unmerged if needs_majority => None,
+                RefusalKind::NoQuorum | RefusalKind::Unmerged => Some(FallbackCause::Unavailable),
+                RefusalKind::Limit => Some(FallbackCause::Limit),
+                RefusalKind::Other => None,
+            },
+            Outcome::InDoubt(_) if mutated(Mutation::PerKeyAfterDoubt) => Some(FallbackCause::Unavailable),
+            Outcome::InDoubt(_) | Outcome::Done { .. } | Outcome::WatchFailed => None,
+        }
     }
-    match outcome {
-        Outcome::Refused(refusal) => match refusal.kind {
-            RefusalKind::NoQuorum | RefusalKind::Unmerged => {
-                (transaction.without_majority != WithoutMajority::Refused).then_some(FallbackCause::Unavailable)
-            }
-            RefusalKind::Limit => Some(FallbackCause::Limit),
-            RefusalKind::Other => None,
-        },
-        Outcome::InDoubt(_) => mutated(Mutation::PerKeyAfterDoubt).then_some(FallbackCause::Unavailable),
-        Outcome::Done { .. } | Outcome::WatchFailed => None,
+
+    /// The reply to a transaction of one statement.
+    pub(super) fn into_reply(self) -> Vec<u8> {
+        ending_of(&self.transaction, self.outcome).reply
     }
 }
 
 /// The reply to a transaction of one statement, or to one that has failed as a whole.
-pub(super) fn ending_of(transaction: &Transaction, outcome: Outcome) -> Ending {
+fn ending_of(transaction: &Transaction, outcome: Outcome) -> Ending {
     let mut ending = Ending { is_in_doubt: matches!(outcome, Outcome::InDoubt(_)), ..Ending::default() };
     match outcome {
         Outcome::Done { mut replies, messages, .. } => {
@@ -75,33 +105,32 @@ pub(super) fn ending_of(transaction: &Transaction, outcome: Outcome) -> Ending {
     ending
 }
 
-impl Routing {
+impl MultiStepCommands {
     /// Whether this core's clients may submit another transaction.
     #[inline]
     pub(in crate::shard) fn may_submit(&self) -> bool {
-        self.submitted_bytes < limits::SUBMITTED_BYTES_MAX
+        self.submissions.bytes < limits::SUBMITTED_BYTES_MAX
     }
 
     /// Whether a client of this core has a transaction in flight.
     pub(in crate::shard) fn has_submitted(&self) -> bool {
-        self.submitted_bytes > 0
+        self.submissions.bytes > 0
     }
 
     /// Schedules the next step of the command whose transaction has ended. A connection's commands go on in order, so
     /// that their messages do.
     pub(in crate::shard) fn on_transaction_ended(&mut self, ticket: u64, outcome: Outcome, timeline: Timeline) {
         let number = u32::try_from(ticket).expect("a ticket is the index of a command");
-        let session = self.rounds.get_mut(number).session;
-        let submitted = self.rounds.get_mut(number).submitted.as_mut().expect("the command has a transaction");
-        assert!(submitted.ended.replace((outcome, timeline)).is_none(), "a transaction ends once");
-        let in_order = self.submitted.get_mut(&session).expect("its session has submitted it");
-        let mut has_ended =
-            |number: &mut u32| self.rounds.get_mut(*number).submitted.as_ref().is_some_and(|it| it.ended.is_some());
-        while let Some(number) = in_order.pop_front_if(&mut has_ended) {
-            self.ended_rounds.push_back((number, Vec::new()));
+        let session = self.commands.get(number).session;
+        let in_order = self.submissions.by_session.get_mut(&session).expect("its session has submitted it");
+        let submitted = in_order.iter_mut().find(|it| it.number == number).expect("the command has a transaction");
+        assert!(submitted.ended.is_none(), "a transaction ends once");
+        submitted.ended = Some(Box::new(Ended { transaction: Arc::clone(&submitted.transaction), outcome, timeline }));
+        while let Some(Submitted { number, ended: Some(ended), .. }) = in_order.pop_front_if(|it| it.ended.is_some()) {
+            self.ended.push_back((number, StepResult::Transaction(ended)));
         }
         if in_order.is_empty() {
-            self.submitted.remove(&session);
+            self.submissions.by_session.remove(&session);
         }
     }
 }
@@ -161,51 +190,48 @@ impl<D: Disk> Dispatch<'_, D> {
         transaction.without_majority = options.without_majority;
         transaction.is_pipelined = !options.is_exclusive;
         transaction.is_traced = matches!(purpose, Purpose::Trace(_));
-        let number = self.add_job(Job::Atomic(purpose), options.is_exclusive);
-        self.submit(number, transaction);
+        self.begin((Kind::Atomic(purpose), Step::Transaction(Arc::new(transaction))), options.is_exclusive);
     }
 
     /// Submits the transaction of a command. A connection keeps its coordinator while it has one in flight (rule TX16).
-    pub(super) fn submit(&mut self, number: u32, transaction: Transaction) {
+    pub(super) fn submit(&mut self, number: u32, transaction: Arc<Transaction>) {
         let requester = &mut *self.requester;
         if requester.transactions == 0 {
             requester.coordinator = coordinator_of(self.core, &transaction);
         }
         requester.transactions += 1;
-        let statements = transaction.statements.iter().map(|it| size_of::<Statement>() + it.args.bytes());
-        let keys = transaction.keys.iter().map(|name| size_of_val(name) + name.len());
-        let bytes = size_of::<Transaction>() + statements.chain(keys).sum::<usize>();
-        self.routing.submitted_bytes += bytes;
-        self.routing.submitted.entry(requester.index).or_default().push_back(number);
-        let transaction = Arc::new(transaction);
         self.execution.transactions.submit(self.core, requester.coordinator, Arc::clone(&transaction), number.into());
-        self.routing.rounds.get_mut(number).submitted = Some(Box::new(Submitted { transaction, bytes, ended: None }));
+        let submissions = &mut self.routing.rounds.submissions;
+        submissions.bytes += bytes_of(&transaction);
+        let submitted = Submitted { number, transaction, ended: None };
+        submissions.by_session.entry(requester.index).or_default().push_back(submitted);
     }
 
-    /// Takes a command's transaction, if its last step was one.
-    pub(super) fn take_transaction(&mut self, number: u32) -> Option<(Arc<Transaction>, Outcome, Timeline)> {
-        let Submitted { transaction, bytes, ended } = *self.routing.rounds.get_mut(number).submitted.take()?;
-        self.routing.submitted_bytes -= bytes;
+    /// Stops counting a transaction of the client as in flight.
+    pub(super) fn release_transaction(&mut self, ended: &Ended) {
+        self.routing.rounds.submissions.bytes -= bytes_of(&ended.transaction);
         self.requester.transactions -= 1;
-        let (outcome, timeline) = ended.expect("a command goes on when its transaction has ended");
-        start_timing_of(self.core, &outcome);
-        Some((transaction, outcome, timeline))
+        start_timing_of(self.core, &ended.outcome);
     }
 
-    pub(super) fn end_atomic(&mut self, number: u32, purpose: Purpose) -> Next {
-        let (transaction, outcome, timeline) = self.take_transaction(number).expect("the command has a transaction");
+    pub(super) fn end_atomic(&mut self, number: u32, purpose: Purpose, ended: Ended) -> Next {
         // No later transaction of the connection may overtake the fallback.
-        let is_suspended = transaction.suspends_pipeline(&outcome);
-        if let Some(cause) = fallback_cause(&transaction, &outcome)
+        let is_suspended = ended.transaction.suspends_pipeline(&ended.outcome);
+        if let Some(cause) = ended.fallback_cause()
             && (is_suspended || self.requester.transactions == 0)
         {
             self.note_fallback(cause);
-            self.routing.rounds.get_mut(number).resumes_pipeline = is_suspended;
-            return self.fall_back(number, purpose, &transaction);
+            self.requester.alone = Some(Alone::Runs);
+            let command = self.routing.rounds.commands.get_mut(number);
+            command.resumes_pipeline = is_suspended;
+            return Next::Step(per_key_form(self.core, command.reply_as, purpose, &ended.transaction));
         }
+        let Ended { transaction, outcome, timeline } = ended;
         if let Purpose::Exec(exec) = purpose {
             let ending = match outcome {
-                Outcome::Done { replies, messages, .. } => exec.end(replies, messages),
+                Outcome::Done { replies, messages, .. } => {
+                    exec.end(messages, |index, out| out.extend_from_slice(&replies[index]))
+                }
                 failed => ending_of(&transaction, failed),
             };
             self.core.count_call(table::unit(), &[b"EXEC"], &ending.reply);
@@ -219,20 +245,22 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         Next::End(ending)
     }
+}
 
-    fn fall_back(&mut self, number: u32, purpose: Purpose, transaction: &Transaction) -> Next {
-        self.requester.alone = Some(Alone::Runs);
-        let Transaction { statements, watched, protocol, .. } = transaction;
-        let (job, first) = if let Purpose::Exec(exec) = purpose {
-            exec.plan(statements, watched, *protocol).begin()
-        } else {
-            let Statement { row, database, args, .. } = &statements[0];
-            match row.command() {
-                Some(Command::MSetNx) => NewKeys::begin(*database, &args.arguments()),
-                _ => Combine::begin(*database, row, &args.arguments()),
-            }
-        };
-        self.routing.rounds.get_mut(number).job = job;
-        Next::Round(first)
+/// The first step of a transaction that runs again, key by key.
+fn per_key_form(
+    core: &Core,
+    reply_as: (Protocol, ClientOptions),
+    purpose: Purpose,
+    transaction: &Transaction,
+) -> (Kind, Step) {
+    let Transaction { statements, watched, protocol, .. } = transaction;
+    if let Purpose::Exec(exec) = purpose {
+        return Plan::new(exec, statements, watched, *protocol).next_round();
+    }
+    let Statement { row, database, args, .. } = &statements[0];
+    match row.command() {
+        Some(Command::MSetNx) => new_keys::begin(core.jobs.io(), reply_as, *database, &args.arguments()),
+        _ => Combine::begin(*database, row, &args.arguments()),
     }
 }

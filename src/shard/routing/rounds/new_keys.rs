@@ -14,39 +14,25 @@
 use std::collections::BTreeMap;
 
 use annulus_engine::Disk;
-use annulus_net::resp::reader;
+use annulus_net::resp::{Protocol, reader};
 use annulus_object::Database;
 
-use super::{Job, Next};
+use super::{Kind, Step, request_of};
 use crate::commands::Args;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::data::keys::QUIET_EXISTS;
 use crate::commands::table::Row;
 use crate::commands::unit::{Ran, Unit};
 use crate::limits;
 use crate::shard::execution::request::ReplyBytes;
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::{Io, Part};
 use crate::shard::routing::dispatch::{Dispatch, check_keys};
 
 const NO: &[u8] = b":0\r\n";
 const YES: &[u8] = b":1\r\n";
 const HALF_DONE: &[u8] =
     b"-INDOUBT some keys of this command were written, and could not be deleted again: read before retrying\r\n";
-
-/// An MSETNX in flight.
-pub(super) struct NewKeys {
-    /// Stored names with their values, by name.
-    pairs: Vec<(Vec<u8>, Vec<u8>)>,
-    step: NewKeysStep,
-}
-
-/// The current round.
-enum NewKeysStep {
-    Looks,
-    /// Sets the key with this index.
-    Sets(usize),
-    /// Reads the keys to roll back. Holds the reply for a complete rollback.
-    Reads(ReplyBytes),
-    Deletes(ReplyBytes),
-}
 
 /// A unit of one command, whose key goes behind its name.
 fn unit(command: &[u8], name: &[u8], rest: Args<'_>) -> Unit {
@@ -66,69 +52,62 @@ impl<D: Disk> Dispatch<'_, D> {
         if keys > limits::NEW_KEYS_MAX {
             return self.refuse(&format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX));
         }
-        let (job, first) = NewKeys::begin(database, args);
-        self.begin_rounds(job, &first, true);
+        self.begin(begin(self.core.jobs.io(), self.reply_as(), database, args), true);
     }
 }
 
-impl NewKeys {
-    /// The job of a checked command, and its first round.
-    pub(super) fn begin(database: Database, args: Args<'_>) -> (Job, Vec<Unit>) {
-        // If a key is named twice, the last value counts.
-        let pairs: BTreeMap<_, _> =
-            args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
-        let exists = QUIET_EXISTS[0].name.as_bytes();
-        // SETNX checks the first key by itself.
-        let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(exists, name, &[])).collect();
-        (Job::NewKeys(Self { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }), looks)
-    }
-
-    /// Decides the next step from the replies of the current round.
-    pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
-        let mut said = replies.iter().map(|reply| Ran::of(reply).last_reply());
-        match &self.step {
-            NewKeysStep::Looks => match said.find(|reply| *reply != NO) {
-                None => self.set(0),
-                Some(YES) => Next::reply(NO),
-                Some(error) => Next::reply(error),
-            },
-            &NewKeysStep::Sets(number) => match said.next().expect("one key is set at a time") {
-                YES => self.set(number + 1),
-                refusal => {
-                    self.step = NewKeysStep::Reads(ReplyBytes::from_slice(refusal));
-                    let mut reads: Vec<Unit> =
-                        self.pairs[..number].iter().map(|(name, _)| unit(b"get", name, &[])).collect();
-                    reads.iter_mut().for_each(Unit::tell_version);
-                    Next::Round(reads)
-                }
-            },
-            NewKeysStep::Reads(refusal) => {
-                let deletes: Vec<Unit> =
-                    self.pairs.iter().zip(replies).filter_map(|(pair, read)| take_back(pair, read)).collect();
-                let is_whole = deletes.len() == replies.len();
-                self.step =
-                    NewKeysStep::Deletes(if is_whole { refusal.clone() } else { ReplyBytes::from_slice(HALF_DONE) });
-                Next::Round(deletes)
-            }
-            NewKeysStep::Deletes(refusal) => {
-                Next::reply(if said.all(|reply| reply == YES) { refusal } else { HALF_DONE })
-            }
-        }
-    }
-
-    fn set(&mut self, number: usize) -> Next {
-        self.step = NewKeysStep::Sets(number);
-        match self.pairs.get(number) {
-            Some((name, value)) => Next::Round(vec![unit(b"setnx", name, &[value])]),
-            None => Next::reply(YES),
-        }
-    }
+/// The job of a checked command.
+pub(super) fn begin(io: Io, reply_as: (Protocol, ClientOptions), database: Database, args: Args<'_>) -> (Kind, Step) {
+    // If a key is named twice, the last value counts.
+    let pairs = args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
+    (Kind::Job, Step::Job("msetnx", Box::pin(set_all(io, reply_as, pairs))))
 }
 
-/// The unit that rolls back a key, if it still has the value that was set.
-fn take_back((name, value): &(Vec<u8>, Vec<u8>), read: &[u8]) -> Option<Unit> {
-    let Ran::Done { version, replies } = Ran::of(read) else { return None };
-    let mut delete = unit(b"del", name, &[]);
-    delete.expect_version(version);
-    (reader::read_bulk(replies[0]) == Some(value)).then_some(delete)
+/// `pairs` has the values by their keys' stored names.
+async fn set_all(io: Io, reply_as: (Protocol, ClientOptions), pairs: BTreeMap<Vec<u8>, Vec<u8>>) -> JobResult {
+    let run = async |units: Vec<Unit>| {
+        let mut parts = Vec::new();
+        for unit in &units {
+            let args = unit.arguments();
+            let (core, request) = request_of(&io.view().map, reply_as, &args);
+            parts.push(Part::local(core, &request));
+        }
+        io.send_all(parts).await
+    };
+    // SETNX checks the first key by itself.
+    let looks = pairs.keys().skip(1).map(|name| unit(QUIET_EXISTS[0].name.as_bytes(), name, &[]));
+    for reply in run(looks.collect()).await {
+        match Ran::of(&reply).last_reply() {
+            NO => {}
+            YES => return Ok(NO.to_vec()),
+            error => return Ok(error.to_vec()),
+        }
+    }
+    for (written, (name, value)) in pairs.iter().enumerate() {
+        let replies = run(vec![unit(b"setnx", name, &[value])]).await;
+        let reply = Ran::of(&replies[0]).last_reply();
+        if reply != YES {
+            let is_undone = roll_back(pairs.iter().take(written).collect(), run).await;
+            return Ok(if is_undone { reply.to_vec() } else { HALF_DONE.to_vec() });
+        }
+    }
+    Ok(YES.to_vec())
+}
+
+/// Deletes the keys that still have the value that was set. Returns whether it has deleted them all.
+async fn roll_back(written: Vec<(&Vec<u8>, &Vec<u8>)>, run: impl AsyncFn(Vec<Unit>) -> Vec<ReplyBytes>) -> bool {
+    let mut reads: Vec<Unit> = written.iter().map(|(name, _)| unit(b"get", name, &[])).collect();
+    reads.iter_mut().for_each(Unit::tell_version);
+    let mut deletes = Vec::new();
+    for ((name, value), read) in written.iter().zip(run(reads).await) {
+        if let Ran::Done { version, replies } = Ran::of(&read)
+            && reader::read_bulk(replies[0]) == Some(value)
+        {
+            let mut delete = unit(b"del", name, &[]);
+            delete.expect_version(version);
+            deletes.push(delete);
+        }
+    }
+    let replies = run(deletes).await;
+    replies.len() == written.len() && replies.iter().all(|reply| Ran::of(reply).last_reply() == YES)
 }

@@ -23,15 +23,16 @@
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
-use annulus_net::resp::writer;
+use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 use smallvec::SmallVec;
 
-use super::atomic::{ending_of, fallback_cause};
-use super::{Job, Next};
+use super::{Kind, MultiStepCommands, Next, Step, StepResult};
+use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
 use crate::commands::table::{Group, Row};
@@ -40,9 +41,7 @@ use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, blocking};
 use crate::config::runtime::TransactionMode;
 use crate::node::telemetry::metrics::Metric;
-use crate::shard::execution::request::ReplyBytes;
 use crate::shard::execution::waiters::{Interest, Waiter};
-use crate::shard::routing::Routing;
 use crate::shard::routing::atomicity::supports_transactions;
 use crate::shard::routing::dispatch::Dispatch;
 use crate::shard::routing::signal::{Signal, SignalKind};
@@ -124,9 +123,48 @@ enum Atomicity {
     Streams,
 }
 
+/// A pop's attempt at one key.
+struct Attempt {
+    /// The index of the key.
+    key: usize,
+    reason: Reason,
+    /// It is a transaction without a probe.
+    skips_probe: bool,
+    /// The other keys whose wake-ups the attempt of a stream read answers.
+    also_woken: Vec<usize>,
+}
+
+impl Attempt {
+    fn new((key, reason): (usize, Reason)) -> Self {
+        Self { key, reason, skips_probe: false, also_woken: Vec::new() }
+    }
+}
+
+/// What a pop is doing.
+enum Phase {
+    /// It finds the ids for the `$` at these positions of a stream read.
+    Resolving(Vec<usize>),
+    Trying(Attempt),
+    /// It has no key to try, and nothing in flight.
+    Waiting,
+    /// It is about to decide its next step.
+    Ready,
+}
+
+/// The next step of a pop.
+enum Decision {
+    /// It runs the command on the attempt's key, or probes that key.
+    TryKey(Attempt),
+    RunTransaction(Attempt),
+    Wait,
+    Reply(Vec<u8>),
+}
+
 /// Such a pop in flight.
 pub(super) struct Pop {
     row: &'static Row,
+    /// The client when it sent the command. By a later attempt it has forgotten its CLIENT CACHING.
+    reply_as: (Protocol, ClientOptions),
     command: OwnedArgs,
     /// The command with only its first key, and that key's index among the arguments.
     on_first_key: OwnedArgs,
@@ -137,16 +175,9 @@ pub(super) struct Pop {
     untried: UntriedKeys,
     atomicity: Atomicity,
     interest: Interest,
-    /// The positions of the `$` that the round in flight resolves.
-    unresolved: Vec<usize>,
-    /// The other keys whose wake-ups the attempt of a stream read answers.
-    also_woken: Vec<usize>,
+    phase: Phase,
     /// The keys that had another type at their last attempt.
     mistyped: BTreeSet<usize>,
-    /// The key of the attempt in flight.
-    trying: Option<(usize, Reason)>,
-    /// That attempt is a transaction without a probe.
-    skips_probe: bool,
     /// The keys whose elements it has left to clients that waited before it.
     reserved: BTreeSet<usize>,
     /// Its deadline has come, and it makes its last attempts at those keys.
@@ -154,25 +185,15 @@ pub(super) struct Pop {
     /// On the steady clock; `None` for a command that does not block.
     deadline_us: Option<u64>,
     is_blocked: bool,
-    /// Its next step is scheduled or in flight.
-    is_busy: bool,
     unblock: Option<Unblock>,
 }
 
 /// The blocked clients of a core.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct BlockedClients {
+pub(super) struct BlockedClients {
     /// The index of each client's command.
     by_id: BTreeMap<u64, u32>,
     deadlines: BTreeSet<(u64, u64)>,
-}
-
-impl BlockedClients {
-    /// The next timeout, on the steady clock.
-    #[inline]
-    pub(in crate::shard) fn next_deadline_us(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline_us, _)| *deadline_us)
-    }
 }
 
 fn is_move(row: &Row) -> bool {
@@ -205,7 +226,7 @@ impl Pop {
         args
     }
 
-    fn attempt(&self, index: usize, reason: Reason) -> Unit {
+    fn unit(&self, &Attempt { key: index, reason, .. }: &Attempt) -> Unit {
         let is_probe = self.atomicity == Atomicity::Move || index > 0 && self.atomicity != Atomicity::None;
         let rotates = is_move(self.row) && self.atomicity == Atomicity::None;
         let takes_element = !rotates && self.row.group != Group::Stream;
@@ -230,6 +251,16 @@ impl Pop {
         Statement { row, database, args: OwnedArgs::of(&args), script: None }
     }
 
+    fn transaction(&self, index: usize) -> Transaction {
+        let mut transaction = Transaction::new(vec![self.statement(index)], Vec::new(), self.reply_as);
+        transaction.has_per_key_form = self.atomicity == Atomicity::LaterKeys { may_fall_back: true };
+        if transaction.has_per_key_form {
+            transaction.without_majority = WithoutMajority::PerKeyAtDeadline;
+        }
+        transaction.is_pop = true;
+        transaction
+    }
+
     /// Records the reply of an attempt. Returns whether the pop goes on.
     fn has_found_nothing(&mut self, tried: usize, reply: &[u8], was_transaction: bool) -> bool {
         let is_reserved = reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
@@ -237,28 +268,33 @@ impl Pop {
         let outlasts_key = self.is_blocked && !matches!(self.interest, Interest::Group(_));
         let is_mistyped = outlasts_key && !was_transaction && reply.starts_with(b"-WRONGTYPE ");
         for (keys, is_member) in [(&mut self.reserved, is_reserved), (&mut self.mistyped, is_mistyped)] {
-            keys.remove(&tried);
-            keys.extend(is_member.then_some(tried));
+            if is_member {
+                keys.insert(tried);
+            } else {
+                keys.remove(&tried);
+            }
         }
         is_reserved || is_mistyped || matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 }
 
-impl Routing {
+impl MultiStepCommands {
+    /// The next timeout of a blocked client, on the steady clock.
+    #[inline]
+    pub(in crate::shard) fn next_deadline_us(&self) -> Option<u64> {
+        self.blocked.deadlines.first().map(|(deadline_us, _)| *deadline_us)
+    }
+
     /// Changes a blocked client's pop, and schedules its next step. Returns whether the client is blocked.
     fn resume_pop(&mut self, client: u64, change: impl FnOnce(&mut Pop)) -> bool {
         let Some(number) = self.blocked.by_id.get(&client).copied() else { return false };
-        let pop = self.pop(number);
+        let Some(Kind::Pop(pop)) = &mut self.commands.get_mut(number).kind else { unreachable!("only a pop blocks") };
         change(pop);
-        if !std::mem::replace(&mut pop.is_busy, true) {
-            self.end_round(number, Vec::new());
+        if matches!(pop.phase, Phase::Waiting) {
+            pop.phase = Phase::Ready;
+            self.end_step(number, Vec::new());
         }
         true
-    }
-
-    fn pop(&mut self, number: u32) -> &mut Pop {
-        let Job::Pop(pop) = &mut self.rounds.get_mut(number).job else { unreachable!("the command is a pop") };
-        pop
     }
 
     /// Lets a blocked client try a key, after the keys before it.
@@ -284,7 +320,7 @@ impl Routing {
     /// Ends the waits whose timeout has come.
     #[inline]
     pub(in crate::shard) fn expire_pops(&mut self, now_us: u64) {
-        while self.blocked.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
+        while self.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
             let (_, client) = self.blocked.deadlines.pop_first().expect("it was just seen");
             self.resume_pop(client, |pop| {
                 if pop.reserved.is_empty() {
@@ -299,8 +335,8 @@ impl Routing {
     }
 
     /// The sessions of the blocked clients.
-    pub(in crate::shard) fn blocked_sessions(&mut self) -> Vec<u32> {
-        self.blocked.by_id.values().map(|number| self.rounds.get_mut(*number).session).collect()
+    pub(in crate::shard) fn blocked_sessions(&self) -> Vec<u32> {
+        self.blocked.by_id.values().map(|number| self.commands.get(*number).session).collect()
     }
 }
 
@@ -332,8 +368,9 @@ impl<D: Disk> Dispatch<'_, D> {
         by_name.sort_unstable_by_key(|index| &names[*index]);
         let mut untried = UntriedKeys::default();
         untried.push_prefix(names.len());
-        let mut pop = Pop {
+        let mut pop = Box::new(Pop {
             row,
+            reply_as: self.reply_as(),
             command: OwnedArgs::of(args),
             on_first_key: on_first_key(row, args, &positions),
             key_at: positions[0],
@@ -342,164 +379,177 @@ impl<D: Disk> Dispatch<'_, D> {
             untried,
             atomicity,
             mistyped: BTreeSet::new(),
-            trying: None,
             interest: streams::interest_of(row, args, self.requester.client.id),
-            unresolved: Vec::new(),
-            also_woken: Vec::new(),
-            skips_probe: false,
+            phase: Phase::Ready,
             reserved: BTreeSet::new(),
             has_expired: false,
             deadline_us,
             is_blocked: false,
-            is_busy: true,
             unblock: None,
-        };
+        });
         if row.group == Group::Stream {
             let first = pop.begin_resolving(database, args, &positions);
-            return self.begin_rounds(Job::Pop(Box::new(pop)), &first, true);
+            return self.begin((Kind::Pop(pop), Step::Round(first)), true);
         }
         self.requester.has_pop = deadline_us.is_some();
         if self.requester.has_pop && self.requester.has_left {
             self.core.node.abandoned_pops.on_closed(self.requester.client.id);
         }
-        pop.trying = pop.untried.pop_front();
-        let first = pop.attempt(0, Reason::KeyOrder);
-        self.begin_rounds(Job::Pop(Box::new(pop)), &[first], true);
+        let attempt = Attempt::new(pop.untried.pop_front().expect("a pop has a key"));
+        let first = Step::Round(vec![pop.unit(&attempt)]);
+        pop.phase = Phase::Trying(attempt);
+        self.begin((Kind::Pop(pop), first), true);
     }
 
-    fn submit_attempt(&mut self, number: u32, index: usize) -> Next {
-        // By now the client has forgotten its CLIENT CACHING.
-        let reply_as = self.routing.rounds.get_mut(number).reply_as;
-        let pop = self.routing.pop(number);
-        let mut transaction = Transaction::new(vec![pop.statement(index)], Vec::new(), reply_as);
-        transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
-        if transaction.has_per_key_form {
-            transaction.without_majority = WithoutMajority::PerKeyAtDeadline;
-        }
-        transaction.is_pop = true;
-        self.submit(number, transaction);
-        Next::Wait
+    /// Decides the next step of a pop, after an attempt or a wait.
+    pub(super) fn continue_pop(&mut self, number: u32, mut pop: Box<Pop>, result: StepResult) -> Next {
+        let follows_unit = matches!(&result, StepResult::Replies(replies) if !replies.is_empty());
+        let decision = match (std::mem::replace(&mut pop.phase, Phase::Ready), result) {
+            (Phase::Trying(attempt), result) => self.continue_attempt(&mut pop, attempt, result),
+            (Phase::Resolving(positions), StepResult::Replies(replies)) => {
+                pop.resolve(positions, &replies).err().map(|error| Decision::Reply(error.to_vec()))
+            }
+            _ => None,
+        };
+        let step = match decision.unwrap_or_else(|| self.try_next_key(&mut pop, follows_unit)) {
+            Decision::TryKey(attempt) => {
+                let unit = pop.unit(&attempt);
+                pop.phase = Phase::Trying(attempt);
+                Step::Round(vec![unit])
+            }
+            Decision::RunTransaction(attempt) => {
+                let transaction = pop.transaction(attempt.key);
+                pop.phase = Phase::Trying(attempt);
+                Step::Transaction(Arc::new(transaction))
+            }
+            Decision::Wait => {
+                self.block(number, &mut pop);
+                Step::Wait
+            }
+            Decision::Reply(reply) => {
+                self.end_pop(&pop, &reply);
+                return Next::reply(reply);
+            }
+        };
+        Next::Step((Kind::Pop(pop), step))
     }
 
     /// Takes the result of an attempt's unit or transaction. Returns `None` if the attempt has ended without an element.
-    fn continue_attempt(&mut self, number: u32, replies: &[ReplyBytes]) -> Option<Next> {
-        let ended = self.take_transaction(number);
-        let pop = self.routing.pop(number);
-        let (tried, reason) = pop.trying?;
+    fn continue_attempt(&mut self, pop: &mut Pop, mut attempt: Attempt, result: StepResult) -> Option<Decision> {
         let is_over = pop.unblock.is_some() || self.requester.closing && pop.is_blocked;
-        if ended.as_ref().is_some_and(|(transaction, outcome, _)| fallback_cause(transaction, outcome).is_some()) {
-            self.core.counts.add(Metric::TransactionFallbacks, 1);
-            pop.atomicity = Atomicity::None;
-            return (!is_over).then(|| Next::Round(vec![pop.attempt(tried, reason)]));
-        }
-        let ending = ended.map(|(transaction, outcome, _)| ending_of(&transaction, outcome));
-        let reply = ending.as_ref().map_or_else(|| Ran::of(&replies[0]).last_reply(), |ending| &ending.reply);
-        if std::mem::take(&mut pop.skips_probe) && reply.starts_with(b"-WRONGTYPE ") {
+        let unless_over = |decision| if is_over { None } else { Some(decision) };
+        let was_transaction = matches!(result, StepResult::Transaction(_));
+        let reply = match result {
+            StepResult::Replies(replies) => Ran::of(&replies[0]).last_reply().to_vec(),
+            StepResult::Transaction(ended) if ended.fallback_cause().is_some() => {
+                self.core.counts.add(Metric::TransactionFallbacks, 1);
+                pop.atomicity = Atomicity::None;
+                return unless_over(Decision::TryKey(attempt));
+            }
+            StepResult::Transaction(ended) => ended.into_reply(),
+        };
+        if attempt.skips_probe && reply.starts_with(b"-WRONGTYPE ") {
             // Only the probe tells which key has the wrong type.
-            return (!is_over).then(|| Next::Round(vec![pop.attempt(tried, reason)]));
+            attempt.skips_probe = false;
+            return unless_over(Decision::TryKey(attempt));
         }
-        let is_empty = pop.has_found_nothing(tried, reply, ending.is_some());
+        let is_empty = pop.has_found_nothing(attempt.key, &reply, was_transaction);
         if reply == blocking::READY {
-            return (!is_over).then(|| self.submit_attempt(number, tried));
+            return unless_over(Decision::RunTransaction(attempt));
         }
         let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
         if !is_empty && !has_timed_out {
-            return Some(self.end_pop(number, reply));
+            return Some(Decision::Reply(reply));
         }
-        for woken in std::mem::take(&mut pop.also_woken).into_iter().chain((reason == Reason::Woken).then_some(tried)) {
-            self.signal_keys(number, SignalKind::StillWaits, woken..woken + 1);
+        self.signal_keys(pop, SignalKind::StillWaits, attempt.also_woken);
+        if attempt.reason == Reason::Woken {
+            self.signal_keys(pop, SignalKind::StillWaits, [attempt.key]);
         }
         None
     }
 
-    /// Decides the next step of a pop, after an attempt or while it waits.
-    pub(super) fn continue_pop(&mut self, number: u32, replies: &[ReplyBytes]) -> Next {
-        if let Err(error) = self.routing.pop(number).resolve(replies) {
-            return self.end_pop(number, error);
-        }
-        if let Some(next) = self.continue_attempt(number, replies) {
-            return next;
-        }
-        let pop = self.routing.pop(number);
-        let mut null = Vec::new();
-        writer::null_array(&mut null, self.requester.client.protocol);
+    /// Decides the step of a pop that has no attempt in flight.
+    fn try_next_key(&mut self, pop: &mut Pop, follows_unit: bool) -> Decision {
+        let client = &self.requester.client;
+        let null = || {
+            let mut null = Vec::new();
+            writer::null_array(&mut null, client.protocol);
+            Decision::Reply(null)
+        };
         // Like Redis, a pop tries all its keys once also for a client that has closed its side of the connection.
-        let is_abandoned = self.core.node.abandoned_pops.contains(self.requester.client.id);
         let is_gone = self.requester.closing && (pop.is_blocked || pop.untried.is_empty());
-        match pop.unblock.or(is_gone.then_some(Unblock::Timeout)) {
-            Some(Unblock::Timeout) if is_abandoned => return self.end_pop(number, ABANDONED),
-            Some(Unblock::Timeout) => return self.end_pop(number, &null),
-            Some(Unblock::Error) => return self.end_pop(number, b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
-            None => pop.trying = pop.untried.pop_front(),
+        if pop.unblock == Some(Unblock::Error) {
+            return Decision::Reply(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n".to_vec());
         }
-        if let Some((index, reason)) = pop.trying {
-            // The user may have lost its rights while the client waited. Checking all keys for each would be quadratic.
-            let checks_all = replies.is_empty() || pop.atomicity == Atomicity::Move;
-            let checked = || if checks_all { pop.command.arguments() } else { pop.on_key(index) };
-            let user = self.requester.client.restricted_user();
-            let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
-                if pop.atomicity == Atomicity::Streams {
-                    pop.try_all_keys();
-                    return self.submit_attempt(number, index);
-                }
-                if pop.atomicity == Atomicity::Move && reason == Reason::Woken && self.core.cluster.is_standalone() {
-                    pop.skips_probe = true;
-                    return self.submit_attempt(number, index);
-                }
-                return Next::Round(vec![pop.attempt(index, reason)]);
-            };
-            let row = pop.row;
-            let command = OwnedArgs::of(&checked());
-            let mut reply = Vec::new();
-            writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
-            return self.end_pop(number, &reply);
+        if pop.unblock == Some(Unblock::Timeout) || is_gone {
+            let is_abandoned = self.core.node.abandoned_pops.contains(client.id);
+            return if is_abandoned { Decision::Reply(ABANDONED.to_vec()) } else { null() };
         }
-        let Some(deadline_us) = pop.deadline_us else { return self.end_pop(number, &null) };
-        if pop.has_expired {
-            return self.end_pop(number, &null);
+        let Some(mut attempt) = pop.untried.pop_front().map(Attempt::new) else {
+            return if pop.deadline_us.is_none() || pop.has_expired { null() } else { Decision::Wait };
+        };
+        // The user may have lost its rights while the client waited. Checking all keys for each would be quadratic.
+        if let Some(user) = client.restricted_user() {
+            let checks_all = !follows_unit || pop.atomicity == Atomicity::Move;
+            let args = if checks_all { pop.command.arguments() } else { pop.on_key(attempt.key) };
+            if let Err(denial) = user.check(pop.row, &args) {
+                let mut reply = Vec::new();
+                writer::error(&mut reply, &self.log_denial(denial, "toplevel", pop.row, &args));
+                return Decision::Reply(reply);
+            }
         }
-        pop.is_busy = false;
-        if !std::mem::replace(&mut pop.is_blocked, true) {
-            let keys = 0..pop.names.len();
-            let client = &mut self.requester.client;
-            client.is_blocked = true;
-            self.routing.blocked.by_id.insert(client.id, number);
-            self.routing.blocked.deadlines.insert((deadline_us, client.id));
-            self.core.counts.set(Metric::ClientsBlocked, self.routing.blocked.by_id.len() as u64);
-            self.core.unpublished = true;
-            self.signal_keys(number, SignalKind::Wait, keys);
+        match pop.atomicity {
+            Atomicity::Streams => attempt.also_woken = pop.take_all_keys(),
+            Atomicity::Move if attempt.reason == Reason::Woken && self.core.cluster.is_standalone() => {
+                attempt.skips_probe = true;
+            }
+            _ => return Decision::TryKey(attempt),
         }
-        Next::Wait
+        Decision::RunTransaction(attempt)
     }
 
-    fn signal_keys(&mut self, number: u32, kind: SignalKind, keys: std::ops::Range<usize>) {
-        let pop = self.routing.pop(number);
+    /// Lets the client wait. The first time, this tells the cores of its keys.
+    fn block(&mut self, number: u32, pop: &mut Pop) {
+        pop.phase = Phase::Waiting;
+        if pop.is_blocked {
+            return;
+        }
+        pop.is_blocked = true;
+        let client = &mut self.requester.client;
+        client.is_blocked = true;
+        let blocked = &mut self.routing.rounds.blocked;
+        blocked.by_id.insert(client.id, number);
+        blocked.deadlines.insert((pop.deadline_us.expect("only a blocking pop waits"), client.id));
+        self.core.counts.set(Metric::ClientsBlocked, blocked.by_id.len() as u64);
+        self.core.unpublished = true;
+        self.signal_keys(pop, SignalKind::Wait, 0..pop.names.len());
+    }
+
+    fn signal_keys(&mut self, pop: &Pop, kind: SignalKind, keys: impl IntoIterator<Item = usize>) {
         let waiter = Waiter { core: self.core.number, client: self.requester.client.id, interest: pop.interest };
-        let names = std::mem::take(&mut pop.names);
-        names[keys].iter().for_each(|name| self.routing.signal(self.core, &Signal { kind, waiter, name }));
-        self.routing.pop(number).names = names;
+        for key in keys {
+            self.routing.signal(self.core, &Signal { kind, waiter, name: &pop.names[key] });
+        }
     }
 
-    fn end_pop(&mut self, number: u32, reply: &[u8]) -> Next {
+    fn end_pop(&mut self, pop: &Pop, reply: &[u8]) {
         self.requester.has_pop = false;
         self.core.node.abandoned_pops.remove(self.requester.client.id);
-        let pop = self.routing.pop(number);
         self.core.count_call(pop.row, &pop.command.arguments(), reply);
         if let Some(deadline_us) = pop.deadline_us
             && pop.is_blocked
         {
-            let keys = 0..pop.names.len();
             let client = &mut self.requester.client;
             client.is_blocked = false;
-            self.routing.blocked.by_id.remove(&client.id);
-            self.routing.blocked.deadlines.remove(&(deadline_us, client.id));
-            self.core.counts.set(Metric::ClientsBlocked, self.routing.blocked.by_id.len() as u64);
-            self.signal_keys(number, SignalKind::Leaves, keys);
+            let blocked = &mut self.routing.rounds.blocked;
+            blocked.by_id.remove(&client.id);
+            blocked.deadlines.remove(&(deadline_us, client.id));
+            self.core.counts.set(Metric::ClientsBlocked, blocked.by_id.len() as u64);
+            self.signal_keys(pop, SignalKind::Leaves, 0..pop.names.len());
             // The wait is no part of the request's duration.
             self.requester.replies.restart_timing(self.core.now.steady_ns);
             self.core.unpublished = true;
         }
-        Next::reply(reply)
     }
 }
 

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use annulus_engine::Disk;
 
 use super::atomic::Purpose;
-use super::{Ending, Job, Next};
+use super::{Ending, Kind, Next, Step};
 use crate::commands::Args;
 use crate::commands::survey::Survey;
 use crate::commands::survey::trace::{self, Operation, Span, Traced};
-use crate::commands::table::{Gather as GatherKind, Route, Row};
+use crate::commands::table::{Route, Row};
 use crate::commands::transaction::Transaction;
 use crate::node::slot;
 use crate::shard::core::Core;
 use crate::shard::execution::escalation::coordinator_of;
-use crate::shard::execution::request::ReplyTo;
+use crate::shard::execution::request::Request;
 use crate::shard::execution::transaction::Timeline;
+use crate::shard::jobs::io::Part;
 use crate::shard::routing::atomicity::{AtomicOptions, Path};
 use crate::shard::routing::dispatch::{Dispatch, check_keys};
-use crate::shard::routing::gather::Gather;
 use crate::shard::routing::traces::TraceOrigin;
 
 impl<D: Disk> Dispatch<'_, D> {
@@ -60,14 +60,17 @@ impl<D: Disk> Dispatch<'_, D> {
         let partition = slot::partition(slot::of_key(command[at]), self.core.map.partitions());
         let origin = serde_json::to_vec(&origin).expect("three numbers");
         let name = database.name(command[at]);
-        let part = [&[args[0], &origin], &command[..at], &[&name], &command[at + 1..]].concat();
-        let to = (ReplyTo::Rounds { number: self.add_job(Job::Trace, true) }, self.requester.client.protocol);
+        let args = [&[args[0], &origin], &command[..at], &[&name], &command[at + 1..]].concat();
+        let request = Request::new(row, self.reply_as(), database, partition, &args);
+        let part = Part::local(self.core.map.core_of(partition), &request);
+        let io = self.core.jobs.io();
+        let job = async move { Ok(io.send(part).await.into_vec()) };
+        self.begin((Kind::Trace, Step::Job(row.name, Box::pin(job))), true);
         self.requester.replies.exempt_last_from_timing();
-        let gather = self.routing.gathers.insert(Gather::new(GatherKind::Positions, to, (1, true), 0));
-        self.give(self.core.map.core_of(partition), row, partition, &part, ReplyTo::Gather { gather, part: 0 });
     }
 }
 
+/// The traced command's error stands within the trace, where WAIT would not see it.
 pub(super) fn end(reply: &[u8]) -> Next {
     Next::End(Ending { reply: reply.to_vec(), is_in_doubt: trace::is_in_doubt(reply), ..Ending::default() })
 }

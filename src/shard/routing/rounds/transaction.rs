@@ -1,4 +1,4 @@
-//! MULTI … EXEC, and WATCH. EXEC becomes a transaction (`atomic`), unless it has one key or runs in per-key mode. Then
+//! MULTI … EXEC. EXEC becomes a transaction (`atomic`), unless it has one key or runs in per-key mode. Then
 //! its [`Plan`] has one unit for each key, in these rounds:
 //!
 //! ```text
@@ -13,43 +13,29 @@
 //!
 //! Invariant: when EXEC replies null, nothing was written.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
-use super::{Ending, Job, Next, atomic};
-use crate::commands::client_state::ClientState;
+use super::atomic::Purpose;
+use super::units::{Source, Units, failure_of};
+use super::{Ending, Kind, Next, Step};
 use crate::commands::connection::database_named;
 use crate::commands::data::Version;
 use crate::commands::owned_args::OwnedArgs;
-use crate::commands::table::{Command, Gather as GatherKind, Route, Row, flag};
+use crate::commands::table::{Command, Route, Row};
 use crate::commands::transaction::{Statement, Transaction};
 use crate::commands::transactions::{self, Share};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, scripts};
 use crate::shard::clients::replies::{Captured, ReplyKind};
-use crate::shard::execution::request::{ReplyBytes, ReplyTo};
+use crate::shard::execution::request::ReplyBytes;
 use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_key};
-use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
-use crate::shard::routing::gather::Gather;
+use crate::shard::routing::dispatch::{Dispatch, check_keys};
 use crate::shard::routing::ordering::is_on_all_keys;
 use crate::shard::routing::queued_listings::check_listings;
-use crate::shard::routing::signal::{Signal, SignalKind};
-
-/// The index of a unit, and of a command in it.
-type Place = (usize, usize);
-
-/// Where the reply to one command comes from.
-enum Source {
-    Known(Vec<u8>),
-    One(Place),
-    /// A command on several keys, and whether it writes.
-    Several(GatherKind, bool, Vec<Place>),
-    /// A command without a key.
-    Last(OwnedArgs),
-}
 
 /// A queued command at its EXEC.
 enum Queued {
@@ -62,23 +48,28 @@ enum Queued {
 /// An EXEC apart from its statements.
 pub(super) struct Exec {
     commands: Vec<Queued>,
-    share: Share,
+    /// The transaction's memory is counted, and its keys are watched, until its end.
+    _share: Share,
 }
 
 impl Exec {
-    /// The reply after the commit.
-    pub(super) fn end(self, replies: Vec<Vec<u8>>, mut messages: Vec<(usize, OwnedArgs)>) -> Ending {
+    /// The reply of the whole EXEC. `write_reply` appends that of the statement with an index. Each message comes with the
+    /// index of the script that has published it.
+    pub(super) fn end(
+        self,
+        mut messages: Vec<(usize, OwnedArgs)>,
+        write_reply: impl Fn(usize, &mut Vec<u8>),
+    ) -> Ending {
         let mut ending = Ending::default();
-        let mut keyless_before = Vec::with_capacity(replies.len());
+        let mut keyless_before = Vec::with_capacity(self.commands.len());
         writer::array_header(&mut ending.reply, self.commands.len());
-        let mut replies = replies.into_iter();
         for command in self.commands {
             let out = ending.rest.last_mut().map_or(&mut ending.reply, |(_, behind)| behind);
             match command {
                 Queued::Answered(reply) => out.extend(reply),
                 Queued::Keyless(command) => ending.rest.push((command, Vec::new())),
                 Queued::Statement => {
-                    out.extend(replies.next().expect("each statement has a reply"));
+                    write_reply(keyless_before.len(), out);
                     keyless_before.push(ending.rest.len());
                 }
             }
@@ -89,104 +80,98 @@ impl Exec {
         Ending { messages, ..ending }
     }
 
-    /// Splits it by key. `watched` is ordered by name.
-    pub(super) fn plan(self, statements: &[Statement], watched: &[(Vec<u8>, Version)], protocol: Protocol) -> Plan {
-        let mut units = Units::default();
-        let mut statements = statements.iter();
-        let place = |command| match command {
-            Queued::Answered(reply) => Source::Known(reply),
-            Queued::Keyless(command) => Source::Last(command),
-            Queued::Statement => {
-                let Statement { row, database, args: packed, script } = statements.next().expect("it was added");
-                let args = packed.arguments();
-                assert!(splits_by_key(row, &args), "only a transaction runs {}", row.name);
-                if script.is_some() && scripts::key_of(&args) == Ok(None) {
-                    Source::Last(packed.clone())
-                } else {
-                    units.add(*database, row, &args)
-                }
-            }
-        };
-        let sources: Vec<Source> = self.commands.into_iter().map(place).collect();
-        for (name, version) in watched {
-            let unit = units.of(name.clone());
-            units.units[unit].expect_version(version);
-        }
-        // A MULTI on one key is refused whole, so that no message announces a write that has failed.
-        let is_whole = units.units.len() == 1 && sources.iter().any(|source| matches!(source, Source::Last(_)));
-        let mut rounds = [true, true, is_whole].map(|decides| Round { decides, ..Round::default() });
-        for (number, unit) in units.units.into_iter().enumerate() {
-            let is_watched = watched.binary_search_by_key(&&unit.name, |(name, _)| name).is_ok();
-            let round = &mut rounds[if is_watched { usize::from(unit.writes) } else { 2 }];
-            round.numbers.push(number);
-            round.units.push(unit);
-        }
-        assert!(rounds[1].units.len() <= 1, "only a transaction writes two watched keys");
-        let rounds = rounds.into_iter().filter(|round| !round.units.is_empty()).collect();
-        Plan::new(Purpose::Exec { _share: self.share }, protocol, sources, rounds)
-    }
-}
-
-/// The units of a transaction while they are put together.
-#[derive(Default)]
-struct Units {
-    units: Vec<Unit>,
-    by_name: BTreeMap<Vec<u8>, usize>,
-}
-
-impl Units {
-    fn of(&mut self, name: Vec<u8>) -> usize {
-        *self.by_name.entry(name).or_insert_with_key(|name| {
-            self.units.push(Unit::new(name.clone()));
-            self.units.len() - 1
-        })
-    }
-
-    fn push(&mut self, name: Vec<u8>, args: Args<'_>) -> Place {
-        let unit = self.of(name);
-        (unit, self.units[unit].push(args))
-    }
-
-    /// Adds a checked command on one key or several.
-    fn add(&mut self, database: Database, row: &'static Row, args: Args<'_>) -> Source {
-        let mut part = |at: usize| self.push(database.name(args[at]), &part_of((row, row.on_one_key()), args, at));
-        match (row.route, row.key_argument_in(args)) {
-            (Route::Gather(kind), _) => {
-                Source::Several(kind, row.writes(), row.key_positions(args.len()).map(part).collect())
-            }
-            (_, Some(at)) => Source::One(self.push(database.name(args[at]), args)),
-            // MSETNX of one key.
-            (_, None) => Source::One(part(1)),
-        }
+    fn has_keyless_command(&self) -> bool {
+        self.commands.iter().any(|command| matches!(command, Queued::Keyless(_)))
     }
 }
 
 /// Units that run concurrently.
 #[derive(Default)]
-struct Round {
-    numbers: Vec<usize>,
+struct PlannedRound {
+    /// The indexes of the units among those of the whole plan.
+    indexes: Vec<usize>,
     units: Vec<Unit>,
     /// Unless all of them have run, the transaction ends here.
     decides: bool,
 }
 
-/// The command that the units belong to.
-enum Purpose {
-    /// EXEC. The transaction's memory is counted, and its keys are watched, until its end.
-    Exec { _share: Share },
-    /// WATCH, or one read of watched keys: the versions of these units' keys are recorded.
-    Watch(Vec<(usize, Vec<u8>)>),
-}
-
-/// An EXEC or a WATCH that runs key by key.
+/// An EXEC that runs key by key.
 pub(super) struct Plan {
-    purpose: Purpose,
+    exec: Exec,
     protocol: Protocol,
+    /// One for each statement.
     sources: Vec<Source>,
     /// The remaining rounds. The first one is running.
-    rounds: VecDeque<Round>,
+    rounds: VecDeque<PlannedRound>,
     /// By unit.
     replies: Vec<ReplyBytes>,
+}
+
+impl Plan {
+    /// Splits an EXEC by key. `watched` is ordered by name.
+    pub(super) fn new(
+        mut exec: Exec,
+        statements: &[Statement],
+        watched: &[(Vec<u8>, Version)],
+        protocol: Protocol,
+    ) -> Self {
+        let mut units = Units::default();
+        let mut sources = Vec::with_capacity(statements.len());
+        let queued = exec.commands.iter_mut().filter(|command| matches!(command, Queued::Statement));
+        for (command, Statement { row, database, args: packed, script }) in queued.zip(statements) {
+            let args = packed.arguments();
+            assert!(splits_by_key(row, &args), "only a transaction runs {}", row.name);
+            if script.is_some() && scripts::key_of(&args) == Ok(None) {
+                *command = Queued::Keyless(packed.clone());
+            } else {
+                sources.push(units.add(*database, row, &args));
+            }
+        }
+        for (name, version) in watched {
+            units.expect_version(name.clone(), version);
+        }
+        let units = units.into_vec();
+        let replies = vec![ReplyBytes::new(); units.len()];
+        // A MULTI on one key is refused whole, so that no message announces a write that has failed.
+        let is_whole = units.len() == 1 && exec.has_keyless_command();
+        let mut rounds = [true, true, is_whole].map(|decides| PlannedRound { decides, ..PlannedRound::default() });
+        for (index, unit) in units.into_iter().enumerate() {
+            let is_watched = watched.binary_search_by_key(&&unit.name, |(name, _)| name).is_ok();
+            let round = &mut rounds[if is_watched { usize::from(unit.writes) } else { 2 }];
+            round.indexes.push(index);
+            round.units.push(unit);
+        }
+        assert!(rounds[1].units.len() <= 1, "only a transaction writes two watched keys");
+        let rounds = rounds.into_iter().filter(|round| !round.units.is_empty()).collect();
+        Self { exec, protocol, sources, rounds, replies }
+    }
+
+    /// The first of the remaining rounds.
+    pub(super) fn next_round(mut self) -> (Kind, Step) {
+        let units = self.rounds.front_mut().map(|round| std::mem::take(&mut round.units)).unwrap_or_default();
+        (Kind::PerKey(self), Step::Round(units))
+    }
+
+    /// Decides the next step from the replies of the current round.
+    pub(super) fn next(mut self, replies: Vec<ReplyBytes>) -> Next {
+        let round = self.rounds.pop_front().unwrap_or_default();
+        assert_eq!(round.indexes.len(), replies.len(), "every unit answers");
+        for (unit, reply) in round.indexes.into_iter().zip(replies) {
+            if round.decides
+                && let Some(failure) = failure_of(&reply, self.protocol)
+            {
+                return Next::reply(failure);
+            }
+            self.replies[unit] = reply;
+        }
+        if !self.rounds.is_empty() {
+            return Next::Step(self.next_round());
+        }
+        let ran: Vec<Ran<'_>> = self.replies.iter().map(|reply| Ran::of(reply)).collect();
+        let mut ending = self.exec.end(Vec::new(), |index, out| self.sources[index].write(&ran, self.protocol, out));
+        ending.is_in_doubt = self.replies.iter().any(|reply| ReplyKind::of(reply) == ReplyKind::InDoubt);
+        Next::End(ending)
+    }
 }
 
 impl<D: Disk> Dispatch<'_, D> {
@@ -218,58 +203,6 @@ impl<D: Disk> Dispatch<'_, D> {
         true
     }
 
-    /// WATCH.
-    pub(super) fn watch(&mut self, row: &'static Row, args: Args<'_>) {
-        let client = &mut self.requester.client;
-        if transactions::open(client).is_some() {
-            return self.reply(|out| writer::error(out, "ERR WATCH inside MULTI is not allowed"));
-        }
-        let database = client.database;
-        let transaction = client.transaction.get_or_insert_default();
-        let mut units = Units::default();
-        let taken = check_keys(database, row, args).and_then(|()| {
-            let mut names =
-                args[1..].iter().map(|key| database.name(key)).filter(|name| !transaction.watched.contains_key(name));
-            names.try_for_each(|name| {
-                transaction.share.retain(&self.core.transactions, &name)?;
-                self.routing.signal(self.core, &Signal::about(SignalKind::Retain, &name));
-                units.of(name);
-                Ok(())
-            })
-        });
-        if let Err(text) = taken {
-            return self.refuse(&text);
-        }
-        let noted = units.by_name.into_iter().map(|(name, unit)| (unit, name)).collect();
-        self.begin_watch(units.units, noted, Source::Known(writer::OK.to_vec()));
-    }
-
-    /// Runs a read of watched keys so that their versions are compared. In a cluster two reads may reach different
-    /// replicas: without this, WATCH and EXEC could both see a write that the GET between them has missed.
-    fn reads_watched(&mut self, row: &'static Row, args: Args<'_>) -> bool {
-        let ClientState { database, transaction: Some(transaction), .. } = &self.requester.client else { return false };
-        let is_read = row.has(flag::READONLY) && matches!(row.route, Route::OneKey | Route::Gather(_));
-        if self.core.cluster.is_standalone() || !is_read || check_keys(*database, row, args).is_err() {
-            return false;
-        }
-        let mut units = Units::default();
-        let source = units.add(*database, row, args);
-        let watched = units.by_name.into_iter().filter(|(name, _)| transaction.watched.contains_key(name));
-        let noted: Vec<_> = watched.map(|(name, unit)| (unit, name)).collect();
-        if noted.is_empty() {
-            return false;
-        }
-        self.begin_watch(units.units, noted, source);
-        true
-    }
-
-    fn begin_watch(&mut self, mut units: Vec<Unit>, noted: Vec<(usize, Vec<u8>)>, source: Source) {
-        noted.iter().for_each(|(unit, _)| units[*unit].tell_version());
-        let round = Round { numbers: (0..units.len()).collect(), units, decides: true };
-        let protocol = self.requester.client.protocol;
-        self.begin_plan(Plan::new(Purpose::Watch(noted), protocol, vec![source], VecDeque::from([round])));
-    }
-
     /// EXEC: as a transaction with these options, or else key by key.
     pub(super) fn exec(&mut self, atomic: Option<AtomicOptions>) {
         let client = &mut self.requester.client;
@@ -287,17 +220,29 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut statements = Vec::new();
         let mut database = client.database;
         let mut listed = std::mem::take(&mut self.requester.replies.captured).replies.into_iter();
-        let check = |(row, command)| match is_on_all_keys(row).then(|| listed.next()).flatten() {
-            Some(reply) => Ok(Queued::Answered(reply)),
-            None => self.check_queued(&mut statements, &mut database, row, command),
-        };
-        let exec = match queued.into_iter().flatten().map(check).collect() {
-            Ok(commands) => Exec { commands, share },
-            Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
-        };
+        let queued = queued.unwrap_or_default();
+        let mut commands = Vec::with_capacity(queued.len());
+        for (row, command) in queued {
+            if is_on_all_keys(row)
+                && let Some(reply) = listed.next()
+            {
+                commands.push(Queued::Answered(reply));
+                continue;
+            }
+            match self.check_queued(&mut statements, &mut database, row, command) {
+                Ok(command) => commands.push(command),
+                Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
+            }
+        }
+        let exec = Exec { commands, _share: share };
         let watched: Vec<_> = watched.into_iter().collect();
-        let Some(options) = atomic else { return self.begin_plan(exec.plan(&statements, &watched, protocol)) };
-        self.begin_atomic(atomic::Purpose::Exec(exec), Transaction::new(statements, watched, self.reply_as()), options);
+        if let Some(options) = atomic {
+            let transaction = Transaction::new(statements, watched, self.reply_as());
+            return self.begin_atomic(Purpose::Exec(exec), transaction, options);
+        }
+        let plan = Plan::new(exec, &statements, &watched, protocol);
+        let holds_client = plan.exec.has_keyless_command() || plan.rounds.len() > 1;
+        self.begin(plan.next_round(), holds_client);
     }
 
     /// Checks a queued command, and adds it to the statements if it is one. An error is a refusal that Redis does not
@@ -339,93 +284,5 @@ impl<D: Disk> Dispatch<'_, D> {
         drop(args);
         statements.push(Statement { row, database: *database, args: packed, script });
         Ok(Queued::Statement)
-    }
-
-    fn begin_plan(&mut self, plan: Plan) {
-        let has_last = plan.sources.iter().any(|source| matches!(source, Source::Last(_)));
-        let holds_client = has_last || plan.rounds.len() > 1 || matches!(plan.purpose, Purpose::Watch(_));
-        let (job, first) = plan.begin();
-        self.begin_rounds(job, &first, holds_client);
-    }
-}
-
-impl Plan {
-    fn new(purpose: Purpose, protocol: Protocol, sources: Vec<Source>, rounds: VecDeque<Round>) -> Self {
-        let replies = vec![ReplyBytes::new(); rounds.iter().map(|round| round.units.len()).sum()];
-        Self { purpose, protocol, sources, rounds, replies }
-    }
-
-    /// Its job, and its first round.
-    pub(super) fn begin(mut self) -> (Job, Vec<Unit>) {
-        let first = self.rounds.front_mut().map(|round| std::mem::take(&mut round.units)).unwrap_or_default();
-        (Job::PerKey(self), first)
-    }
-
-    /// Decides the next step from the replies of the current round.
-    pub(super) fn next(&mut self, replies: Vec<ReplyBytes>, client: &mut ClientState) -> Next {
-        let round = self.rounds.pop_front().unwrap_or_default();
-        assert_eq!(round.numbers.len(), replies.len(), "every unit answers");
-        for (unit, reply) in round.numbers.into_iter().zip(replies) {
-            if let Some(end) = round.decides.then(|| self.end_early(&reply)).flatten() {
-                if matches!(self.purpose, Purpose::Watch(_)) {
-                    client.transaction.get_or_insert_default().is_outdated = true;
-                }
-                return end;
-            }
-            self.replies[unit] = reply;
-        }
-        match self.rounds.front_mut() {
-            Some(round) => Next::Round(std::mem::take(&mut round.units)),
-            None => Next::End(self.end(client)),
-        }
-    }
-
-    /// The end of the transaction, if a unit that decides has not run.
-    fn end_early(&self, reply: &[u8]) -> Option<Next> {
-        match Ran::of(reply) {
-            Ran::Done { .. } => None,
-            Ran::Failed(error) => Some(Next::reply(error)),
-            Ran::Changed => {
-                let mut null = Vec::new();
-                writer::null_array(&mut null, self.protocol);
-                Some(Next::reply(&null))
-            }
-        }
-    }
-
-    fn end(&mut self, client: &mut ClientState) -> Ending {
-        let ran: Vec<Ran<'_>> = self.replies.iter().map(|reply| Ran::of(reply)).collect();
-        let is_in_doubt = self.replies.iter().any(|reply| ReplyKind::of(reply) == ReplyKind::InDoubt);
-        let mut ending = Ending { is_in_doubt, ..Ending::default() };
-        match &mut self.purpose {
-            Purpose::Exec { .. } => writer::array_header(&mut ending.reply, self.sources.len()),
-            Purpose::Watch(noted) => {
-                for (unit, name) in noted.drain(..) {
-                    let Ran::Done { version, .. } = ran[unit] else { unreachable!("the round has decided") };
-                    client.transaction.get_or_insert_default().note_version(name, version);
-                }
-            }
-        }
-        let reply_at = |(unit, place): Place| match &ran[unit] {
-            Ran::Done { replies, .. } => replies[place],
-            Ran::Failed(error) => error,
-            Ran::Changed => unreachable!("only units that decide expect a version"),
-        };
-        for source in self.sources.drain(..) {
-            let out = ending.rest.last_mut().map_or(&mut ending.reply, |(_, behind)| behind);
-            match source {
-                Source::Known(reply) => out.extend_from_slice(&reply),
-                Source::One(place) => out.extend_from_slice(reply_at(place)),
-                Source::Several(kind, writes, places) => {
-                    let mut gather = Gather::new(kind, (ReplyTo::Nobody, self.protocol), (places.len(), writes), 0);
-                    for (part, place) in (0..).zip(places) {
-                        gather.fill(part, reply_at(place));
-                    }
-                    gather.finish(out);
-                }
-                Source::Last(command) => ending.rest.push((command, Vec::new())),
-            }
-        }
-        ending
     }
 }

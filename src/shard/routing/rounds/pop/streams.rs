@@ -8,7 +8,7 @@ use annulus_net::resp::reader;
 use annulus_object::Database;
 use annulus_object::value::tree::cursor_of;
 
-use super::{Pop, Reason};
+use super::{Phase, Pop, Reason};
 use crate::commands::Args;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::stream::read::{LAST_ID, ReadOptions};
@@ -35,22 +35,24 @@ impl Pop {
         if self.row.writes() || mutated(Mutation::DollarResolvedAgain) {
             return Vec::new();
         }
-        self.unresolved = keys.iter().map(|at| at + keys.len()).filter(|at| args[*at] == b"$").collect();
+        let positions: Vec<usize> = keys.iter().map(|at| at + keys.len()).filter(|at| args[*at] == b"$").collect();
+        if positions.is_empty() {
+            return Vec::new();
+        }
         let unit = |at: &usize| {
             let mut unit = Unit::new(database.name(args[at - keys.len()]));
             unit.push(&[LAST_ID[0].name.as_bytes()]);
             unit
         };
-        self.unresolved.iter().map(unit).collect()
+        let units = positions.iter().map(unit).collect();
+        self.phase = Phase::Resolving(positions);
+        units
     }
 
     /// Puts the replies of those units into the command. The error is the reply.
-    pub(super) fn resolve<'r>(&mut self, replies: &'r [ReplyBytes]) -> Result<(), &'r [u8]> {
-        if self.unresolved.is_empty() {
-            return Ok(());
-        }
+    pub(super) fn resolve<'r>(&mut self, positions: Vec<usize>, replies: &'r [ReplyBytes]) -> Result<(), &'r [u8]> {
         let mut args = self.command.arguments().to_vec();
-        for (at, reply) in self.unresolved.drain(..).zip(replies) {
+        for (at, reply) in positions.into_iter().zip(replies) {
             let reply = Ran::of(reply).last_reply();
             args[at] = reader::read_bulk(reply).ok_or(reply)?;
         }
@@ -58,10 +60,14 @@ impl Pop {
         Ok(())
     }
 
-    /// Lets the attempt that begins now stand for all keys.
-    pub(super) fn try_all_keys(&mut self) {
+    /// Takes all untried keys, because one attempt stands for them. Returns those that have woken the client.
+    pub(super) fn take_all_keys(&mut self) -> Vec<usize> {
+        let mut woken = Vec::new();
         while let Some((index, reason)) = self.untried.pop_front() {
-            self.also_woken.extend((reason == Reason::Woken).then_some(index));
+            if reason == Reason::Woken {
+                woken.push(index);
+            }
         }
+        woken
     }
 }
