@@ -3,7 +3,7 @@
 //! Invariant: every call that a job awaits gets one result.
 
 use annulus_engine::Disk;
-use annulus_net::resp::{Protocol, writer};
+use annulus_net::resp::Protocol;
 
 use super::Shard;
 use super::execution::Answers;
@@ -15,16 +15,14 @@ use super::routing::mesh::RequestFlags;
 use super::routing::peer_parts::BUSY;
 use super::routing::remote::Given;
 use crate::commands::table::Gather as GatherKind;
-use crate::node::shared::admin_request::{AdminRequest, NotDone, Operation};
+use crate::node::shared::admin_request::{AdminRequest, Operation};
 
 /// After this time the jobs that are still ready wait, so that the core can serve its clients.
 const TIME_BUDGET_NS: u64 = 1_000_000;
 
 /// The same error as the reply to several commands.
-fn errors(text: &str, count: usize) -> Vec<ReplyBytes> {
-    let mut error = Vec::new();
-    writer::error(&mut error, text);
-    vec![ReplyBytes::from_vec(error); count]
+fn errors(error: ErrorReply, count: usize) -> Vec<ReplyBytes> {
+    vec![ReplyBytes::from_vec(error.into_bytes()); count]
 }
 
 impl<D: Disk> Shard<D> {
@@ -85,7 +83,7 @@ impl<D: Disk> Shard<D> {
         }
         let remote_parts = parts.iter().filter(|part| matches!(part.place, Place::Remote { .. })).count();
         if !self.routing.parts.has_room(remote_parts) {
-            return self.core.answer_job(replies, errors(BUSY, parts.len()));
+            return self.core.answer_job(replies, errors(BUSY.into(), parts.len()));
         }
         let gather = self.gather_for_job(parts.len(), replies);
         for (index, part) in (0..).zip(parts) {
@@ -110,8 +108,8 @@ impl<D: Disk> Shard<D> {
     }
 
     fn operate_for_job(&mut self, request: AdminRequest, replies: Sender<Gathered>) {
-        if !self.routing.may_operate() {
-            return self.core.answer_job(replies, errors(&NotDone::Busy.to_string(), 1));
+        if let Err(error) = self.routing.check_operations() {
+            return self.core.answer_job(replies, errors(error, 1));
         }
         let to = ReplyTo::Gather { gather: self.gather_for_job(1, replies), part: 0 };
         let token = self.routing.begin_operation(to, Protocol::Resp2);

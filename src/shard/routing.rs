@@ -38,7 +38,6 @@ mod range;
 mod range_pages;
 mod referral;
 pub mod remote;
-mod replica;
 pub mod rounds;
 mod scan;
 pub(in crate::shard) mod script_listing;
@@ -58,10 +57,12 @@ use annulus_net::resp::{Protocol, writer};
 
 use super::core::Core;
 use super::execution::request::{Parked, ReplyTo, Request};
+use super::jobs::io::ErrorReply;
 use super::slab::Slab;
 use crate::commands::Args;
 use crate::commands::consistency::ClientOptions;
 use crate::limits;
+use crate::node::shared::admin_request::NotDone;
 use crate::node::telemetry::metrics::Metric;
 use gather::Gather;
 use mesh::{Mesh, RequestFlags};
@@ -170,6 +171,11 @@ impl Routing {
     /// Whether one more admin request may wait for the control plane.
     pub fn may_operate(&self) -> bool {
         self.operations.len() < limits::OPERATIONS_MAX
+    }
+
+    /// As [`Routing::may_operate`], with the refusal.
+    pub(super) fn check_operations(&self) -> Result<(), ErrorReply> {
+        if self.may_operate() { Ok(()) } else { Err(NotDone::Busy.to_string().into()) }
     }
 
     /// Registers an admin request, and returns the token that its result will carry.

@@ -24,15 +24,20 @@ use crate::shard::core::part_reply::Expected;
 use crate::shard::core::surroundings::Surroundings;
 use crate::shard::execution::request::{Parked, ReplyBytes, ReplyTo, Request};
 
-/// An error reply in RESP, with which a job ends early.
+/// An error reply in RESP, with which a job ends early or a command is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::shard) struct ErrorReply(Vec<u8>);
 
 impl ErrorReply {
     /// The text begins with the error's word, such as `NOQUORUM`.
     pub(in crate::shard) fn new(text: &str) -> Self {
+        Self::written_by(|out| writer::error(out, text))
+    }
+
+    #[cold]
+    pub(in crate::shard) fn written_by(write: impl FnOnce(&mut Vec<u8>)) -> Self {
         let mut reply = Vec::new();
-        writer::error(&mut reply, text);
+        write(&mut reply);
         Self(reply)
     }
 
@@ -43,6 +48,12 @@ impl ErrorReply {
 
     pub(in crate::shard) fn into_bytes(self) -> Vec<u8> {
         self.0
+    }
+}
+
+impl From<&str> for ErrorReply {
+    fn from(text: &str) -> Self {
+        Self::new(text)
     }
 }
 

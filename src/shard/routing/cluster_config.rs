@@ -3,20 +3,23 @@
 
 use annulus_engine::Disk;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use super::gather;
 use crate::commands::Args;
 use crate::commands::table::{Gather as GatherKind, Row};
-use crate::node::shared::admin_request::{AdminRequest, NotDone};
+use crate::node::shared::admin_request::AdminRequest;
 use crate::shard::execution::request::{Parked, ReplyTo, Request};
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{ErrorReply, Io, Part};
 
 impl<D: Disk> Dispatch<'_, D> {
-    pub(super) fn configure_cluster(&mut self, row: &'static Row, args: Args<'_>, request: AdminRequest) {
-        if !self.routing.may_operate() {
-            return self.refuse(&NotDone::Busy.to_string());
-        }
+    pub(super) fn configure_cluster(
+        &mut self,
+        row: &'static Row,
+        args: Args<'_>,
+        request: AdminRequest,
+    ) -> DispatchResult {
+        self.routing.check_operations()?;
         let command = Request::internal(row, args).park(ReplyTo::Nobody);
         let job = config_set(self.core.jobs.io(), command, request);
         // An EXEC holds its client already.
@@ -25,6 +28,7 @@ impl<D: Disk> Dispatch<'_, D> {
         } else {
             self.spawn_alone(row.name, job);
         }
+        Ok(())
     }
 }
 

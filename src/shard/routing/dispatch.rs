@@ -1,7 +1,7 @@
 //! Dispatches a client's command: looks it up in the command table, checks it, and follows its route.
 
 use annulus_engine::{Disk, Key, Need};
-use annulus_net::resp::writer;
+use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 use annulus_object::keyspace::Policy;
 use annulus_script::Footprint;
@@ -19,7 +19,7 @@ use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Se
 use crate::commands::{Args, dynamo, messages, scripts, transactions};
 use crate::config::QuorumConfig;
 use crate::limits;
-use crate::node::shared::admin_request::{AdminMode, AdminRequest, NotDone, Operation};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Operation};
 use crate::node::slot;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::coverage::{CursorForm, Extent, Position};
@@ -34,6 +34,7 @@ use crate::shard::execution::request::{Reply, ReplyBytes, ReplyTo, Request};
 use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
 use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::ErrorReply;
 use crate::shard::links::Links;
 
 /// The keys of a multi-key command that are prefetched together.
@@ -48,6 +49,18 @@ pub struct Known<'a> {
     pub key: Option<Key<'a>>,
     /// The request's raw bytes.
     pub raw: Option<&'a [u8]>,
+}
+
+/// The error is the reply with which the command is refused. [`Dispatch::reject`] counts and sends it.
+pub(super) type DispatchResult<T = ()> = Result<T, ErrorReply>;
+
+/// Where a command has gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destination {
+    /// It was answered at once, or all its parts are with this core's executor.
+    Here,
+    /// A part of it may be on another core or node, or with a job.
+    Elsewhere,
 }
 
 /// The components that dispatching a client's command may need.
@@ -66,35 +79,47 @@ pub struct Dispatch<'a, D: Disk> {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Runs or forwards one command of the client.
-    #[inline(always)]
     pub fn run(&mut self, args: Args<'_>, known: Known<'_>) {
+        self.dispatch(args, known);
+    }
+
+    /// As [`Dispatch::run`], and returns where the command has gone.
+    #[inline(always)]
+    pub(super) fn dispatch(&mut self, args: Args<'_>, known: Known<'_>) -> Destination {
         assert!(!args.is_empty(), "a command has a name");
         let client = &mut self.requester.client;
         client.commands += 1;
         client.last_served = None;
-        match known.row.map_or_else(|| table::resolve(args[0], args.get(1).copied()), Ok) {
-            Ok(row) if self.answers_as_loading(row) => {}
-            Ok(row) => self.check_and_route(row, args, known),
-            Err(unknown) => self.refuse_with(|out| match unknown {
-                Unknown::Command => table::unknown_command(out, args[0], args[1..].iter().copied()),
-                Unknown::Subcommand(container) => table::unknown_subcommand(out, container, args[1]),
-            }),
-        }
+        let destination = match self.check_and_route(args, known) {
+            Ok(destination) => destination,
+            Err(error) => {
+                self.reject(error);
+                Destination::Here
+            }
+        };
         self.requester.client.end_command();
+        destination
     }
 
     #[inline(always)]
-    fn check_and_route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
-        if self.admit(row, args)
-            && (self.requester.client.transaction.is_none() || !self.takes_into_transaction(row, args))
-        {
-            self.route(row, args, known);
+    fn check_and_route(&mut self, args: Args<'_>, known: Known<'_>) -> DispatchResult<Destination> {
+        let row = match known.row {
+            Some(row) => row,
+            None => resolve(args)?,
+        };
+        if self.answers_as_loading(row) {
+            return Ok(Destination::Here);
         }
+        self.admit(row, args)?;
+        if self.requester.client.transaction.is_some() && self.takes_into_transaction(row, args)? {
+            return Ok(Destination::Elsewhere);
+        }
+        self.route(row, args, known)
     }
 
-    /// Checks a command, and notes a write for WAIT. Returns false if it has refused the command.
+    /// Checks a command, and notes a write for WAIT.
     #[inline(always)]
-    pub(super) fn admit(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+    pub(super) fn admit(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let Requester { client, promises: pending_acks, .. } = &mut *self.requester;
         client.last_command = row.name;
         client.last_served = row.command();
@@ -108,31 +133,29 @@ impl<D: Disk> Dispatch<'_, D> {
             }
         }
         if !client.authenticated && !row.has(flag::NO_AUTH) {
-            self.refuse("NOAUTH Authentication required.");
+            Err("NOAUTH Authentication required.".into())
         } else if let Service::Refused(_) = row.service {
-            self.refuse_with(|out| table::refused(out, row));
+            Err(ErrorReply::written_by(|out| table::refused(out, row)))
         } else if !row.check_arity(args.len()) {
-            self.refuse_with(|out| table::wrong_arity(out, row));
+            Err(ErrorReply::written_by(|out| table::wrong_arity(out, row)))
         } else if let Some(text) = client.astray.refusal(row) {
-            self.refuse(text);
+            Err(text.into())
         } else if let Some(denial) = client.restricted_user().and_then(|user| user.check(row, args).err()) {
-            self.deny(denial, row, args);
+            Err(self.deny(denial, row, args))
         } else if messages::only_listens(client)
             && let Some(text) = messages::refusal_of_command(row)
         {
-            self.refuse(&text);
+            Err(text.into())
         } else if !self.core.cluster.has_owners
             && !matches!(row.route, Route::Session | Route::Messages | Route::Scripts)
         {
-            let text = self.core.node.why_unowned();
-            self.refuse(&text);
+            Err(self.core.node.why_unowned().into())
         } else {
             if self.core.cluster.has_weaker_keyspace && row.writes() {
                 self.lower_guarantee(row, args);
             }
-            return true;
+            Ok(())
         }
-        false
     }
 
     /// Lowers the guarantee that WAIT reports to the quorums that a DYN command asks for.
@@ -165,114 +188,112 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     #[inline(always)]
-    pub(super) fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+    pub(super) fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) -> DispatchResult<Destination> {
         match row.route {
-            Route::OneKey => self.route_known_key(row, args, known),
+            Route::OneKey => return self.route_known_key(row, args, known),
+            Route::Gather(kind) => return self.route_keys(row, kind, args),
+            Route::Script => return self.route_script(row, args, known),
+            Route::Rounds => return self.route_rounds(row, args),
             Route::Protocol => {
                 self.lower_guarantee_by_options(row, args);
-                self.route_key(row, args, known.raw);
+                self.route_key(row, args, known.raw)?;
             }
-            Route::Session => self.answer(row, args),
-            Route::Gather(kind) => self.route_keys(row, kind, args),
-            Route::EveryCore(_) if row.command() == Some(Command::FlushDb) => self.route_flushdb(args),
-            Route::EveryCore(kind) => {
-                self.count_keys(row, args);
-                if self.core.cluster.is_standalone() {
-                    if row.command() == Some(Command::FlushAll) {
-                        self.core.node.transaction_gate.close(self.covered_cores().len());
-                    }
-                    self.route_every_core(row, kind, self.covered_cores(), args);
-                } else {
-                    self.route_wide(row, kind, args);
-                }
-            }
-            Route::Range => self.route_range(row, args),
-            Route::Replica => self.route_to_replica(row, args),
+            Route::Session => self.answer(row, args)?,
+            Route::EveryCore(kind) => self.route_all_keys(row, kind, args)?,
+            Route::Range => self.route_range(row, args)?,
+            Route::Replica => self.route_to_replica(row, args)?,
             Route::Report => unreachable!("no name resolves to its row"),
-            Route::Slot => match slot::parse(args[2]) {
-                Ok(slot) => self.route_slot(row, slot::partition(slot, self.core.map.partitions()), args),
-                Err(text) => self.refuse(text),
-            },
-            Route::Cursor => self.route_cursor(row, args),
-            Route::Messages => self.route_message(row, args),
-            Route::Rounds => self.route_rounds(row, args),
-            Route::SeveralKeys => self.route_several_keys(row, args, known.raw),
-            Route::Script | Route::Scripts => self.route_script(row, args, known),
+            Route::Slot => self.route_slot(row, args)?,
+            Route::Cursor => self.route_cursor(row, args)?,
+            Route::Messages => self.route_message(row, args)?,
+            Route::SeveralKeys => self.route_several_keys(row, args, known.raw)?,
+            Route::Scripts => self.manage_scripts(row, args)?,
         }
+        Ok(Destination::Elsewhere)
     }
 
-    /// SCRIPT, or a script: one with a key runs on the key's core, another one here.
+    /// SCRIPT or FUNCTION.
     #[inline(never)]
-    fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+    fn manage_scripts(&mut self, row: &Row, args: Args<'_>) -> DispatchResult {
+        let command = row.command().expect("refused rows were answered");
+        let mut result = Ok(());
+        if row.name.starts_with("function|") {
+            result = self.route_function(command, args);
+        } else {
+            let mut out = Vec::new();
+            self.core.scripts.manage(command, args, &mut out);
+            self.answer_with(command, &out);
+        }
+        self.core.time_command(command, args);
+        result
+    }
+
+    /// A script with a key runs on the key's core, and another one here.
+    #[inline(never)]
+    fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) -> DispatchResult<Destination> {
         let command = row.command().expect("refused rows were answered");
         let core = &mut *self.core;
-        let mut out = Vec::new();
-        if matches!(row.route, Route::Scripts) {
-            if row.name.starts_with("function|") {
-                return self.route_function(command, args);
-            }
-            core.scripts.manage(command, args, &mut out);
-        } else {
-            // The client's next command may name the script by its digest, on any core.
-            let found = core.scripts.find_borrowed(command, args).map(|script| script.footprint());
-            if found == Ok(Footprint::Unknown) {
-                self.requester.first_script_runs = self.requester.first_script_runs.saturating_add(1);
-            }
-            match (scripts::key_of(args), found) {
-                (Err(text), _) => return self.refuse(text),
-                (_, Err(text)) => return self.refuse(&text),
-                (Ok(Some(_)), Ok(_)) => return self.route_known_key(row, args, known),
-                (Ok(None), Ok(_)) => {
-                    core.collections.needs_thread = false;
-                    core.collections.needs_transaction = false;
-                    let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
-                    let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
-                    if call::run(row, args, &mut Unloaded, scope, reply).is_err() {
-                        let client = &self.requester.client;
-                        let script = Request::new(row, client.reply_as(), client.database, 0, args);
-                        self.requester.answer(|to, out| {
-                            if std::mem::take(&mut core.collections.needs_transaction) {
-                                self.execution.escalate_keyless(core, script.park(to), out)
-                            } else {
-                                self.execution.worker.queue_script(core, script.park(to), out)
-                            }
-                        });
-                        return;
-                    }
-                }
-            }
+        // The client's next command may name the script by its digest, on any core.
+        let found = core.scripts.find_borrowed(command, args).map(|script| script.footprint());
+        if found == Ok(Footprint::Unknown) {
+            self.requester.first_script_runs = self.requester.first_script_runs.saturating_add(1);
         }
-        self.answer_with(command, &out);
-        self.core.time_command(command, args);
+        let key = scripts::key_of(args)?;
+        found?;
+        if key.is_some() {
+            return self.route_known_key(row, args, known);
+        }
+        core.collections.needs_thread = false;
+        core.collections.needs_transaction = false;
+        let client = &self.requester.client;
+        let script = Request::new(row, client.reply_as(), client.database, 0, args);
+        let mut out = Vec::new();
+        let reply = ReplyWriter { out: &mut out, protocol: script.protocol };
+        let scope = Scope { caller: script.asker.into(), ..core.scope(None) };
+        if call::run(row, args, &mut Unloaded, scope, reply).is_ok() {
+            self.answer_with(command, &out);
+            self.core.time_command(command, args);
+        } else if std::mem::take(&mut core.collections.needs_transaction) {
+            self.requester.answer(|to, out| self.execution.escalate_keyless(core, script.park(to), out));
+        } else {
+            self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
+        }
+        Ok(Destination::Here)
     }
 
     /// Runs a command on a key of this core; in the common case the reply is in the client's output afterwards.
     #[inline(always)]
-    fn run_here(&mut self, row: &'static Row, key: Key<'_>, args: Args<'_>) {
+    fn run_here(&mut self, row: &'static Row, key: Key<'_>, args: Args<'_>) -> Destination {
         let Self { core, execution, requester, .. } = self;
         let request = Request::on_key(row, requester.client.reply_as(), key, args);
         if requester.answer(|to, out| execution.run(core, &request, to, out)) != ReplyKind::Done {
             core.counts.add(Metric::CommandErrors, 1);
         }
+        Destination::Here
     }
 
     /// As [`Dispatch::route_key`], for a key that the look-ahead may have found.
     #[inline(always)]
-    fn route_known_key(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+    fn route_known_key(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) -> DispatchResult<Destination> {
         match known.key {
             // A SELECT may have run since the look-ahead.
             Some(key)
                 if self.requester.client.database == Database::ZERO
                     && !self.may_move(row, key.partition, known.raw) =>
             {
-                self.run_here(row, key, args);
+                Ok(self.run_here(row, key, args))
             }
             _ => self.route_key(row, args, known.raw),
         }
     }
 
     /// One key: run here, or where the key's partition is.
-    pub(super) fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
+    pub(super) fn route_key(
+        &mut self,
+        row: &'static Row,
+        args: Args<'_>,
+        raw: Option<&[u8]>,
+    ) -> DispatchResult<Destination> {
         let at = row.key_argument_in(args).expect("a row on one key says where the key is");
         let key = args[at];
         let database = self.requester.client.database;
@@ -280,7 +301,7 @@ impl<D: Disk> Dispatch<'_, D> {
         if key.len() > key_bytes_max(is_plain) {
             let bytes = key.len();
             let most = key_bytes_max(is_plain);
-            return self.refuse(&format!("ERR the key has {bytes} bytes; a key has at most {most}"));
+            return Err(format!("ERR the key has {bytes} bytes; a key has at most {most}").into());
         }
         let slot = slot::of_key(key);
         let partition = slot::partition(slot, self.core.map.partitions());
@@ -296,11 +317,12 @@ impl<D: Disk> Dispatch<'_, D> {
                 let mut moved = Vec::new();
                 writer::error(&mut moved, &format!("MOVED {slot} {target}"));
                 core.latency.record_rejection(Some(row.number()), &moved);
-                return self.reply(|out| out.extend_from_slice(&moved));
+                self.reply(|out| out.extend_from_slice(&moved));
+                return Ok(Destination::Here);
             }
         }
         if is_plain {
-            return self.run_in(partition, row, (args, at), raw);
+            return Ok(self.run_in(partition, row, (args, at), raw));
         }
         // From here on the key has its stored name.
         let mut name = std::mem::take(&mut self.routing.name);
@@ -308,13 +330,20 @@ impl<D: Disk> Dispatch<'_, D> {
         database.push_name(key, &mut name);
         let mut named: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(args);
         named[at] = &name;
-        self.run_in(partition, row, (&named, at), None);
+        let destination = self.run_in(partition, row, (&named, at), None);
         drop(named);
         self.routing.name = name;
+        Ok(destination)
     }
 
     /// Runs a command on the core that has the partition of its key, which is the argument `at`.
-    fn run_in(&mut self, partition: u16, row: &'static Row, (args, at): (Args<'_>, usize), raw: Option<&[u8]>) {
+    fn run_in(
+        &mut self,
+        partition: u16,
+        row: &'static Row,
+        (args, at): (Args<'_>, usize),
+        raw: Option<&[u8]>,
+    ) -> Destination {
         let core = self.core.map.core_of(partition);
         if core == self.core.number {
             let key = self.execution.key(args[at], partition);
@@ -330,6 +359,7 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             None => self.routing.send(self.core, core, to, head, args),
         }
+        Destination::Elsewhere
     }
 
     /// Whether the client may get a MOVED redirect: this core is not the partition's primary, and the client had none
@@ -377,17 +407,13 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Splits a multi-key command into one single-key command per key, which its core can run by itself.
     #[inline(never)]
-    fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
+    fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) -> DispatchResult<Destination> {
         let database = self.requester.client.database;
-        if let Err(text) = check_keys(database, row, args) {
-            return self.refuse(&text);
-        }
+        check_keys(database, row, args)?;
         let positions = row.key_positions(args.len());
         let parts = positions.len();
         let part_row = row.on_one_key();
-        // Attributes belong to whole replies.
-        let (protocol, mut asker) = self.requester.client.reply_as();
-        asker.consistency.attributes = false;
+        let (protocol, options) = self.reply_as();
         let to = self.requester.reserve();
         assert!(parts > 0, "the command's arity asks for a key");
         let mut gather = Gather::new(kind, (to, protocol), (parts, row.writes()), 0);
@@ -422,12 +448,12 @@ impl<D: Disk> Dispatch<'_, D> {
             let core = self.core.map.core_of(partition);
             if core != self.core.number {
                 is_forwarded = true;
-                let head = (RequestFlags::new(protocol, partition), asker);
+                let head = (RequestFlags::new(protocol, partition), options);
                 self.routing.send(self.core, core, to, head, &part_args);
                 continue;
             }
             let key = known.unwrap_or_else(|| self.execution.key(part_args[1], partition));
-            let request = Request::on_key(part_row, (protocol, asker), key, &part_args);
+            let request = Request::on_key(part_row, (protocol, options), key, &part_args);
             reply.clear();
             if self.execution.run(self.core, &request, to, &mut reply) == Reply::Ready {
                 self.fill(gather, part, &reply);
@@ -441,6 +467,7 @@ impl<D: Disk> Dispatch<'_, D> {
             self.routing.expected_bytes += bytes;
         }
         self.core.counts.add(Metric::CoreForwards, u64::from(is_forwarded));
+        Ok(if is_forwarded { Destination::Elsewhere } else { Destination::Here })
     }
 
     /// Fills in a part of this client's multi-key command that completed at once.
@@ -459,15 +486,17 @@ impl<D: Disk> Dispatch<'_, D> {
         pending_acks.on_reply(replies, says);
     }
 
+    /// The client as the parts of its command see it. Attributes belong to whole replies.
+    #[inline]
+    pub(super) fn reply_as(&self) -> (Protocol, ClientOptions) {
+        let (protocol, mut options) = self.requester.client.reply_as();
+        options.consistency.attributes = false;
+        (protocol, options)
+    }
+
     /// The extent that the client sees as one database: a core, the node or the cluster.
     pub fn extent(&self) -> Extent {
         Extent::of(self.core.node.config.announce, self.requester.client.on_core_port)
-    }
-
-    /// The cores in the client's extent, on a standalone node.
-    fn covered_cores(&self) -> std::ops::Range<u16> {
-        let core = self.core.number;
-        if self.extent() == Extent::Core { core..core + 1 } else { 0..self.core.map.cores() }
     }
 
     /// Runs a part of the command on each of `cores`. Returns the index of the gather, which no part has reached yet.
@@ -500,36 +529,30 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// SCAN: to the core of the partition that its cursor names.
     #[inline(never)]
-    fn route_cursor(&mut self, row: &'static Row, args: Args<'_>) {
-        let options = match crate::commands::scan_options::parse(args) {
-            Ok(options) => options,
-            Err(text) => return self.refuse(text),
-        };
-        let Some(position) = Position::from_cursor(options.cursor, self.core.map.partitions(), CursorForm::Client)
-        else {
-            return self.refuse("ERR invalid cursor");
-        };
+    fn route_cursor(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
+        let options = crate::commands::scan_options::parse(args)?;
+        let position = Position::from_cursor(options.cursor, self.core.map.partitions(), CursorForm::Client)
+            .ok_or("ERR invalid cursor")?;
         self.count_pattern(options.pattern.unwrap_or_default());
         if !self.core.cluster.is_standalone() {
             return self.route_wide_scan(row, args, position);
         }
         let to = self.requester.reserve();
+        let partition = u16::try_from(position.partition).expect("partitions are at most 16384");
+        let map = &self.core.map;
         if self.extent() == Extent::Core {
             // On a core's port the walk ends with that core's partitions.
-            let core = self.core.number;
-            let owned = self.core.map.owned(core);
-            let is_here = options.cursor == 0 || owned.contains(&position.partition);
-            let core = if is_here { core } else { self.core.map.core_of(partition_of(position)) };
-            let end = self.core.map.owned(core).end;
-            return self.give(core, row, step_until(end), args, to);
+            let core = if options.cursor == 0 { self.core.number } else { map.core_of(partition) };
+            self.give(core, row, step_until(map.owned(core).end), args, to);
+        } else {
+            self.give(map.core_of(partition), row, partition, args, to);
         }
-        let core = self.core.map.core_of(partition_of(position));
-        self.give(core, row, partition_of(position), args, to);
+        Ok(())
     }
 
     /// A command about the connection or the node.
     #[inline(never)]
-    fn answer(&mut self, row: &'static Row, args: Args<'_>) {
+    fn answer(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let command = row.command().expect("refused rows were answered");
         let mut out = std::mem::take(&mut self.routing.scratch);
         out.clear();
@@ -586,10 +609,10 @@ impl<D: Disk> Dispatch<'_, D> {
                 let to = self.requester.reserve();
                 self.give(self.core.number, row, 0, args, to);
             }
-            Answer::Operate(request) if command == Command::ConfigSet => self.configure_cluster(row, args, request),
-            Answer::Operate(request) => self.operate(request),
-            Answer::ChangeUsers(change) => self.change_users(change),
-            Answer::Survey => self.route_survey(row, args),
+            Answer::Operate(request) if command == Command::ConfigSet => self.configure_cluster(row, args, request)?,
+            Answer::Operate(request) => self.operate(request)?,
+            Answer::ChangeUsers(change) => self.change_users(change)?,
+            Answer::Survey => self.route_survey(row, args)?,
             Answer::Shutdown => {
                 let client = &self.requester.client;
                 tracing::info!(client = client.id, peer = %client.peer, "SHUTDOWN was asked for");
@@ -597,13 +620,12 @@ impl<D: Disk> Dispatch<'_, D> {
             }
         }
         self.routing.scratch = out;
+        Ok(())
     }
 
     /// Sends an admin request to the control plane, whose result becomes the reply.
-    pub(super) fn operate(&mut self, request: AdminRequest) {
-        if !self.routing.may_operate() {
-            return self.refuse(&NotDone::Busy.to_string());
-        }
+    pub(super) fn operate(&mut self, request: AdminRequest) -> DispatchResult {
+        self.routing.check_operations()?;
         let client = &self.requester.client;
         if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload | AdminMode::Backup(..)) {
             let id = client.id;
@@ -614,10 +636,17 @@ impl<D: Disk> Dispatch<'_, D> {
         let protocol = self.requester.client.protocol;
         let token = self.routing.begin_operation(to, protocol);
         let operation = Operation::new(token, request);
-        if operation.mode() != AdminMode::Flush {
-            return self.core.outbox.operations.push(operation);
+        if operation.mode() == AdminMode::Flush {
+            self.run_alone(Lone::Operation(operation));
+        } else {
+            self.core.outbox.operations.push(operation);
         }
-        self.requester.run_alone(Lone::Operation(operation));
+        Ok(())
+    }
+
+    /// Begins the command after the client's earlier replies. Its later commands wait for this one.
+    pub(super) fn run_alone(&mut self, lone: Lone) {
+        self.requester.run_alone(lone);
         self.core.begin(self.requester.begin_alone());
     }
 
@@ -636,8 +665,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// As [`Dispatch::spawn`], but the job begins after the client's earlier replies, and its later commands wait.
     pub(super) fn spawn_alone(&mut self, name: &'static str, job: impl Future<Output = JobResult> + 'static) {
         let id = self.core.jobs.add_command(name, self.requester.reserve(), job);
-        self.requester.run_alone(Lone::Emptying(id));
-        self.core.begin(self.requester.begin_alone());
+        self.run_alone(Lone::Emptying(id));
     }
 
     pub(super) fn answer_with(&mut self, command: Command, reply: &[u8]) {
@@ -660,15 +688,15 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Rejects a command with an error reply.
     pub fn refuse(&mut self, text: &str) {
-        self.refuse_with(|out| writer::error(out, text));
+        self.reject(text.into());
     }
 
-    /// Like `refuse`, with a closure that writes the error.
-    pub(super) fn refuse_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    /// As [`Dispatch::refuse`], with a whole reply.
+    #[cold]
+    pub(super) fn reject(&mut self, error: ErrorReply) {
         self.core.counts.add(Metric::CommandErrors, 1);
         transactions::on_refused(&mut self.requester.client);
-        let mut error = Vec::new();
-        write(&mut error);
+        let error = error.into_bytes();
         let client = &self.requester.client;
         let row = client.last_served.and_then(|_| table::resolve_full_name(client.last_command.as_bytes()));
         self.core.latency.record_rejection(row.map(Row::number), &error);
@@ -686,8 +714,14 @@ pub(super) fn key_bytes_max(is_plain: bool) -> usize {
     usize::from(u16::MAX) - if is_plain { 0 } else { Database::NAME_BYTES }
 }
 
-fn partition_of(position: Position) -> u16 {
-    u16::try_from(position.partition).expect("partitions are at most 16384")
+/// Looks a command up in the table.
+fn resolve(args: Args<'_>) -> Result<&'static Row, ErrorReply> {
+    table::resolve(args[0], args.get(1).copied()).map_err(|unknown| {
+        ErrorReply::written_by(|out| match unknown {
+            Unknown::Command => table::unknown_command(out, args[0], args[1..].iter().copied()),
+            Unknown::Subcommand(container) => table::unknown_subcommand(out, container, args[1]),
+        })
+    })
 }
 
 /// Checks the number and the lengths of a command's keys. The error is the reply.

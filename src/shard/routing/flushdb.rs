@@ -24,14 +24,12 @@ use annulus_object::Database;
 use super::dispatch::Dispatch;
 use super::key_query::{KeyList, Query, Step, StepResult};
 use super::{gather, scan};
-use crate::commands::Args;
 use crate::commands::events::OF_FLUSHDB;
-use crate::commands::server::may_flush_with;
-use crate::commands::session::syntax_error;
 use crate::commands::table::Gather as GatherKind;
 use crate::limits;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Position};
+use crate::shard::clients::replies::ReplyKind;
 use crate::shard::execution::scan::UNPURGED;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{CoreView, ErrorReply, Io, Part};
@@ -47,10 +45,7 @@ const TOO_FEW_OWNERS: &str =
 
 impl<D: Disk> Dispatch<'_, D> {
     /// FLUSHDB.
-    pub(super) fn route_flushdb(&mut self, args: Args<'_>) {
-        if !may_flush_with(&args[1..]) {
-            return self.reply(syntax_error);
-        }
+    pub(super) fn route_flushdb(&mut self) {
         let mut query = self.query(None);
         query.options.consistency.attributes = false;
         self.spawn_alone("flushdb", flushdb(self.core.jobs.io(), query));
@@ -145,7 +140,7 @@ async fn delete(io: &Io, query: &Query, keys: &KeyList) -> Result<(), ErrorReply
     loop {
         let parts = keys.iter().map(|key| delete_part(&io.view(), query, key)).collect();
         let reply = gather::combine_writes(GatherKind::Sum, io.send_all(parts).await);
-        if !reply.starts_with(b"-INDOUBT ") || repeats == REPEATS_MAX {
+        if ReplyKind::of(&reply) != ReplyKind::InDoubt || repeats == REPEATS_MAX {
             return ErrorReply::check(&reply);
         }
         repeats += 1;

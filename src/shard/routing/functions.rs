@@ -12,7 +12,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_script::FunctionLibrary;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use crate::commands::Args;
 use crate::commands::call::ReplyWriter;
 use crate::commands::data::functions;
@@ -59,22 +59,19 @@ impl LibraryReads {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// A subcommand of FUNCTION.
-    pub(super) fn route_function(&mut self, command: Command, args: Args<'_>) {
+    pub(super) fn route_function(&mut self, command: Command, args: Args<'_>) -> DispatchResult {
         let mut out = Vec::new();
         let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
         match functions::run(&mut self.core.scripts, command, args, self.execution.engine().fullness(), reply) {
             Ok(Some(LibraryAction::Load(library, RestorePolicy::Replace))) if self.has_stored(&library) => {
                 writer::bulk(&mut out, library.name().as_bytes());
-                self.answer_with(command, &out);
             }
-            Ok(Some(action)) => self.change_libraries(action),
-            Ok(None) => self.answer_with(command, &out),
-            Err(text) => {
-                writer::error(&mut out, &text);
-                self.answer_with(command, &out);
-            }
+            Ok(Some(action)) => return self.change_libraries(action),
+            Ok(None) => {}
+            Err(text) => writer::error(&mut out, &text),
         }
-        self.core.time_command(command, args);
+        self.answer_with(command, &out);
+        Ok(())
     }
 
     /// Whether a standalone node has this library. Clients load theirs at each start, which then costs no write. In a
@@ -84,7 +81,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.core.node.control.is_none() && stored.is_some_and(|stored| **stored == *library)
     }
 
-    fn change_libraries(&mut self, action: LibraryAction) {
+    fn change_libraries(&mut self, action: LibraryAction) -> DispatchResult {
         let client = &self.requester.client;
         let library = match &action {
             LibraryAction::Load(library, _) => library.name().as_bytes(),
@@ -95,7 +92,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let library = library.escape_ascii();
         tracing::info!(peer = %client.peer, %by, what = client.last_command, %library, "a change of functions was requested");
         let is_idempotent = client.on_core_port || !self.core.cluster.is_standalone();
-        self.submit_change(UserChange::of_libraries(0, UserAction::Libraries(LibraryChange { action, is_idempotent })));
+        self.submit_change(UserChange::of_libraries(0, UserAction::Libraries(LibraryChange { action, is_idempotent })))
     }
 
     /// Holds a command back, or refuses it, if it needs the libraries of a majority. A load waits for an iteration that

@@ -23,7 +23,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use smallvec::SmallVec;
 
-use super::dispatch::{Dispatch, request_head};
+use super::dispatch::{Dispatch, DispatchResult, request_head};
 use super::mesh::RequestFlags;
 use super::{Routing, flow_control, remote};
 use crate::commands::Args;
@@ -115,13 +115,13 @@ impl Routing {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// A command that publishes, subscribes or unsubscribes.
-    pub(super) fn route_message(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn route_message(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let command = row.command().expect("refused rows were answered");
         // Any node could serve channels of all slots, but a cluster client should get the same error as from Redis
         // Cluster.
         let mut slots = row.key_positions(args.len()).map(|at| slot::of_key(args[at]));
         if self.extent() != Extent::Cluster && slots.next().is_some_and(|first| slots.any(|slot| slot != first)) {
-            return self.refuse("CROSSSLOT Keys in request don't hash to the same slot");
+            return Err("CROSSSLOT Keys in request don't hash to the same slot".into());
         }
         match command {
             Command::Publish | Command::SPublish => self.publish(row, args),
@@ -134,6 +134,7 @@ impl<D: Disk> Dispatch<'_, D> {
             other => unreachable!("{other:?} is not about messages"),
         }
         self.core.time_command(command, args);
+        Ok(())
     }
 
     fn publish(&mut self, row: &'static Row, args: Args<'_>) {

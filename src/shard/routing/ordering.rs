@@ -24,13 +24,12 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 
 use super::atomicity::{AtomicOptions, Path};
-use super::dispatch::{Dispatch, Known};
+use super::dispatch::{Destination, Dispatch, Known};
 use crate::commands::client_state::ClientState;
 use crate::commands::table::{self, Access, Command, Gather, Route, Row, flag};
 use crate::commands::{Args, transactions};
 use crate::config::runtime::{CommandOrder, TransactionMode};
 use crate::limits;
-use crate::node::telemetry::metrics::Metric;
 use crate::shard::clients::session::{Alone, Barriers, Blocked, Requester};
 
 /// An MGET of fewer keys does not wait for the large ones of other clients.
@@ -126,14 +125,6 @@ fn queued(client: &ClientState) -> impl Iterator<Item = &'static Row> {
     client.transaction.iter().flat_map(|transaction| transaction.queued.iter().flatten()).map(|(row, _)| *row)
 }
 
-/// Counters from before a command, which show what it has done.
-#[derive(Clone, Copy)]
-struct Before {
-    outstanding: usize,
-    commit_waiters: usize,
-    mesh_sent: u64,
-}
-
 impl<D: Disk> Dispatch<'_, D> {
     /// Runs the client's next command. If it has to wait, it has no effect, and the result gives the reason.
     #[inline]
@@ -190,22 +181,19 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             is_writing_exec = needs.exact && row.command() == Some(Command::Exec);
         }
-        let before = Before {
-            outstanding: self.requester.replies.outstanding(),
-            commit_waiters: self.execution.commits.len() + self.execution.local.commands,
-            mesh_sent: self.core.counts.get(Metric::MeshSent),
-        };
-        self.run(args, known);
-        let is_deferred = self.requester.replies.outstanding() > before.outstanding;
+        let outstanding_before = self.requester.replies.outstanding();
+        let commit_waiters_before = self.commit_waiters();
+        let destination = self.dispatch(args, known);
+        let is_deferred = self.requester.replies.outstanding() > outstanding_before;
         if is_deferred {
             self.label_deferred(row, args);
         } else if let Some(duration_ns) = self.core.slow_duration_ns(self.requester.replies.arrived_ns) {
             self.note_slow(row, args, duration_ns);
         }
-        if is_deferred && !self.has_run_at_once(row, before) {
+        if is_deferred && !self.has_run_at_once(row, commit_waiters_before) {
             let is_exact = is_writing_exec
                 || matches!(row.access_class(args), Some(Access::Exact | Access::Merge | Access::Delete));
-            self.raise_barriers(row, before);
+            self.raise_barriers(row, destination);
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));
             } else if is_on_all_keys(row) {
@@ -272,9 +260,13 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Whether a command on one key has run on the engine, and only its reply waits.
     #[inline]
-    fn has_run_at_once(&self, row: &Row, before: Before) -> bool {
-        matches!(row.route, Route::OneKey | Route::Script)
-            && self.execution.commits.len() + self.execution.local.commands > before.commit_waiters
+    fn has_run_at_once(&self, row: &Row, commit_waiters_before: usize) -> bool {
+        matches!(row.route, Route::OneKey | Route::Script) && self.commit_waiters() > commit_waiters_before
+    }
+
+    #[inline]
+    fn commit_waiters(&self) -> usize {
+        self.execution.commits.len() + self.execution.local.commands
     }
 
     /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several
@@ -289,7 +281,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Makes later commands wait for the one that was just dispatched.
     #[inline]
-    fn raise_barriers(&mut self, row: &Row, before: Before) {
+    fn raise_barriers(&mut self, row: &Row, destination: Destination) {
         let Requester { replies, barriers, .. } = &mut *self.requester;
         let behind = replies.next_slot();
         barriers.any = behind;
@@ -299,8 +291,7 @@ impl<D: Disk> Dispatch<'_, D> {
         if row.writes() || matches!(row.route, Route::Script | Route::Rounds) {
             barriers.write = behind;
         }
-        let is_on_keys = matches!(row.route, Route::OneKey | Route::Script | Route::Gather(_) | Route::Rounds);
-        if !is_on_keys || self.core.counts.get(Metric::MeshSent) != before.mesh_sent {
+        if destination == Destination::Elsewhere {
             barriers.elsewhere = behind;
         }
     }

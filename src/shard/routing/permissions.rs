@@ -1,15 +1,14 @@
 //! Checks a client's commands against its user, and passes changes of users on.
 
 use annulus_engine::Disk;
-use annulus_net::resp::writer;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use crate::commands::acl::user::Denial;
 use crate::commands::table::{Command, Row};
 use crate::commands::{Args, client, transactions};
-use crate::node::shared::admin_request::NotDone;
 use crate::node::shared::users::{DenialReason, Denied, UserAction, UserChange};
 use crate::shard::core::Lone;
+use crate::shard::jobs::io::ErrorReply;
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Why the client may not run a command whose arity is right.
@@ -28,21 +27,20 @@ impl<D: Disk> Dispatch<'_, D> {
         format!("NOPERM {}", denial.text(client.user_name(), row))
     }
 
-    /// Refuses a command that the client has just sent.
+    /// The refusal of a command that the client has just sent.
     #[cold]
-    pub(super) fn deny(&mut self, denial: Denial, row: &Row, args: Args<'_>) {
+    pub(super) fn deny(&mut self, denial: Denial, row: &Row, args: Args<'_>) -> ErrorReply {
         let is_queued = transactions::open(&mut self.requester.client).is_some();
         let text = self.log_denial(denial, if is_queued { "multi" } else { "toplevel" }, row, args);
         match row.command() {
-            Some(Command::Exec) => self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
-            _ => self.refuse(&text),
+            Some(Command::Exec) => format!("EXECABORT Transaction discarded because of: {text}").into(),
+            _ => text.into(),
         }
     }
 
     /// The reply to a queued command that the user has lost the right to since.
     pub(super) fn denial_at_exec(&self, row: &Row, args: Args<'_>) -> Option<Vec<u8>> {
         let denial = self.denial(row, args)?;
-        let mut reply = Vec::new();
         self.log_denial(denial, "multi", row, args);
         let reason = match denial.reason {
             DenialReason::Key => "touch the specified keys",
@@ -53,11 +51,10 @@ impl<D: Disk> Dispatch<'_, D> {
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
              no longer allowed for the following reason: no permission to {reason}"
         );
-        writer::error(&mut reply, &text);
-        Some(reply)
+        Some(ErrorReply::from(text).into_bytes())
     }
 
-    pub(super) fn change_users(&mut self, change: UserChange) {
+    pub(super) fn change_users(&mut self, change: UserChange) -> DispatchResult {
         let shown = |name: &[u8]| name[..name.len().min(256)].escape_ascii().to_string();
         let (what, users): (_, Vec<_>) = match &change.action {
             UserAction::Set { name, .. } => ("set", vec![shown(name)]),
@@ -67,18 +64,16 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         let client = &self.requester.client;
         tracing::info!(peer = %client.peer, by = shown(client.user_name()), what, ?users, "a change of users was requested");
-        self.submit_change(change);
+        self.submit_change(change)
     }
 
     /// Sends a change off when the client's earlier commands have ended. Its later ones wait for the result.
-    pub(super) fn submit_change(&mut self, change: UserChange) {
-        if !self.routing.may_operate() {
-            return self.refuse(&NotDone::Busy.to_string());
-        }
+    pub(super) fn submit_change(&mut self, change: UserChange) -> DispatchResult {
+        self.routing.check_operations()?;
         let to = self.requester.reserve();
         let protocol = self.requester.client.protocol;
         let token = self.routing.begin_operation(to, protocol);
-        self.requester.run_alone(Lone::ChangeUsers(Box::new(UserChange { token, ..change })));
-        self.core.begin(self.requester.begin_alone());
+        self.run_alone(Lone::ChangeUsers(Box::new(UserChange { token, ..change })));
+        Ok(())
     }
 }

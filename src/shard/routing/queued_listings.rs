@@ -68,8 +68,8 @@ impl<D: Disk> Dispatch<'_, D> {
             if is_on_all_keys(row) && listings > answered {
                 replies.captured.takes_next = true;
                 let args = command.arguments();
-                if self.admit(row, &args) {
-                    self.route(row, &args, Known::default());
+                if let Err(error) = self.admit(row, &args).and_then(|()| self.route(row, &args, Known::default())) {
+                    self.reject(error);
                 }
             }
         }

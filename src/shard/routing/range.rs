@@ -10,12 +10,12 @@ use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
 use annulus_engine::{Disk, KeyRange};
 use annulus_net::resp::writer;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use super::gather::Gather;
 use super::listing::Listing;
 use super::range_pages::RangePages;
 use crate::commands::range::RangeOptions;
-use crate::commands::table::{Command, Gather as GatherKind, Row};
+use crate::commands::table::{Gather as GatherKind, Row};
 use crate::commands::{Args, glob, range};
 use crate::node::slot;
 use crate::node::view::coverage::PartitionSet;
@@ -33,28 +33,26 @@ fn partitions_of(range: &KeyRange, partitions: u32) -> std::ops::RangeInclusive<
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Routes DYN.RANGE.
-    pub(super) fn route_range(&mut self, row: &'static Row, args: Args<'_>) {
-        let options = match range::parse(self.requester.client.database, args) {
-            Ok(options) => options,
-            Err(text) => return self.refuse(text),
-        };
+    pub(super) fn route_range(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
+        let options = range::parse(self.requester.client.database, args)?;
         if options.range.is_empty() {
-            return self.reply(|out| writer::array_header(out, 0));
+            self.reply(|out| writer::array_header(out, 0));
+            return Ok(());
         }
         if let Some(old) = self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()) {
-            return self.refuse(&format!("ERR DYN.RANGE needs a newer version on node {old}: upgrade it"));
+            return Err(format!("ERR DYN.RANGE needs a newer version on node {old}: upgrade it").into());
         }
-        if self.may_ask(row, 0, args).is_none() {
-            return;
-        }
+        self.check_sendable(0, args)?;
         self.count_scan(options.range.common_prefix());
         if self.core.cluster.is_standalone() {
-            return self.route_local_range(row, &options, args);
+            self.route_local_range(row, &options, args);
+            return Ok(());
         }
         let partitions = partitions_of(&options.range, self.core.map.partitions());
         let pages = RangePages::new(options, args);
-        let listing = Listing::of_range(&self.core.view_for_jobs(), self.query(None), pages, partitions);
-        self.spawn_listing(row, listing);
+        let listing = Listing::of_range(&self.core.view_for_jobs(), self.query(None), pages, partitions)?;
+        self.spawn(row.name, listing.reply(self.core.jobs.io()));
+        Ok(())
     }
 
     fn route_local_range(&mut self, row: &'static Row, options: &RangeOptions, args: Args<'_>) {
@@ -68,13 +66,6 @@ impl<D: Disk> Dispatch<'_, D> {
         for (part, (core, list)) in (0..).zip(lists) {
             let list = PartitionSet::encode(list.into_iter());
             self.give(core, row, 0, &[args, &[list.as_slice()]].concat(), ReplyTo::Gather { gather, part });
-        }
-    }
-
-    /// Counts KEYS in the use of its keyspace.
-    pub(super) fn count_keys(&mut self, row: &Row, args: Args<'_>) {
-        if row.command() == Some(Command::Keys) {
-            self.count_pattern(args[1]);
         }
     }
 

@@ -38,7 +38,7 @@ use annulus_object::Database;
 
 use super::Routing;
 use super::atomicity::AtomicOptions;
-use super::dispatch::{Dispatch, Known, check_keys};
+use super::dispatch::{Destination, Dispatch, DispatchResult, Known, check_keys};
 use super::gather::Gather;
 use crate::commands::Args;
 use crate::commands::blocking::may_block;
@@ -175,46 +175,47 @@ fn request_of<'a>(map: &CoreMap, reply_as: (Protocol, ClientOptions), args: Args
 
 impl<D: Disk> Dispatch<'_, D> {
     /// EXEC, WATCH, MSETNX or DYN.TRACE.
-    pub(super) fn route_rounds(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn route_rounds(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult<Destination> {
         match row.command() {
-            Some(Command::Exec) => self.exec(None),
-            Some(Command::Watch) => self.watch(row, args),
-            Some(Command::MSetNx) => self.set_new_keys(row, args),
-            Some(Command::DynTrace) => self.trace(row, args),
+            Some(Command::Exec) => return self.exec(None),
+            Some(Command::Watch) => self.watch(row, args)?,
+            Some(Command::MSetNx) => self.set_new_keys(row, args)?,
+            Some(Command::DynTrace) => self.trace(row, args)?,
             other => unreachable!("{other:?} has no rounds"),
         }
+        Ok(Destination::Elsewhere)
     }
 
     /// A data command that may name several keys.
-    pub(super) fn route_several_keys(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
-        let positions = match check_keys(self.requester.client.database, row, args).and_then(|()| row.keys_in(args)) {
-            Ok(positions) => positions,
-            Err(text) => return self.refuse(&text),
-        };
-        match form(row, args) {
-            Form::OneKey if !may_block(row, args) => self.route_key(row, args, raw),
+    pub(super) fn route_several_keys(
+        &mut self,
+        row: &'static Row,
+        args: Args<'_>,
+        raw: Option<&[u8]>,
+    ) -> DispatchResult {
+        let database = self.requester.client.database;
+        check_keys(database, row, args)?;
+        let form = form(row, args);
+        if form == Form::AtomicOnly {
+            self.admit_transaction(row)?;
+        }
+        match form {
+            Form::OneKey if !may_block(row, args) => _ = self.route_key(row, args, raw)?,
             Form::PerKey if row.several_keys().is_some_and(|several| several.usage == KeyUsage::Combine) => {
-                self.begin(Combine::begin(self.requester.client.database, row, args), true);
+                self.begin(Combine::begin(database, row, args), true);
             }
-            Form::AtomicOnly if !self.admit_transaction(row) => {}
             Form::AtomicOnly if !may_block(row, args) => {
                 let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
-                self.begin_statement(Purpose::Command, row, args, options);
+                self.begin_statement(Purpose::Command, row, args, options)?;
             }
-            _ => self.begin_pop(row, args, positions),
+            _ => self.begin_pop(row, args, row.keys_in(args)?)?,
         }
-    }
-
-    /// The client as the parts of its command see it. Attributes belong to whole replies.
-    fn reply_as(&self) -> (Protocol, ClientOptions) {
-        let (protocol, mut options) = self.requester.client.reply_as();
-        options.consistency.attributes = false;
-        (protocol, options)
+        Ok(())
     }
 
     /// Reserves a command's reply slot, and begins its first step. With `holds_client` the client's next command waits for
     /// its end.
-    fn begin(&mut self, first: (Kind, Step), holds_client: bool) {
+    fn begin(&mut self, first: (Kind, Step), holds_client: bool) -> Destination {
         let reply_as = self.reply_as();
         let requester = &mut *self.requester;
         assert!(requester.alone.is_none(), "a client that is held runs no command");
@@ -229,13 +230,13 @@ impl<D: Disk> Dispatch<'_, D> {
             kind: None,
             resumes_pipeline: false,
         });
-        self.begin_step(number, first);
+        self.begin_step(number, first)
     }
 
-    fn begin_step(&mut self, number: u32, (kind, step): (Kind, Step)) {
+    fn begin_step(&mut self, number: u32, (kind, step): (Kind, Step)) -> Destination {
         self.routing.rounds.commands.get_mut(number).kind = Some(kind);
         match step {
-            Step::Round(units) => self.begin_round(number, &units),
+            Step::Round(units) => return self.begin_round(number, &units),
             Step::Transaction(transaction) => self.submit(number, transaction),
             Step::Job(name, job) => {
                 let id = self.core.jobs.add_command(name, ReplyTo::Rounds { number }, job);
@@ -243,11 +244,13 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Step::Wait => {}
         }
+        Destination::Elsewhere
     }
 
-    fn begin_round(&mut self, number: u32, units: &[Unit]) {
+    fn begin_round(&mut self, number: u32, units: &[Unit]) -> Destination {
         if units.is_empty() {
-            return self.routing.rounds.end_step(number, Vec::new());
+            self.routing.rounds.end_step(number, Vec::new());
+            return Destination::Here;
         }
         let command = self.routing.rounds.commands.get(number);
         let reply_as = command.reply_as;
@@ -258,11 +261,16 @@ impl<D: Disk> Dispatch<'_, D> {
             gather.limit_to(self.core.node.memory_budget.command_bytes_max() / Combine::COPIES);
         }
         let gather = self.routing.gathers.insert(gather);
+        let mut destination = Destination::Here;
         for (part, unit) in (0..).zip(units) {
             let args = unit.arguments();
             let (core, request) = request_of(&self.core.map, reply_as, &args);
             self.routing.run_on(self.core, core, &request, ReplyTo::Gather { gather, part });
+            if core != self.core.number {
+                destination = Destination::Elsewhere;
+            }
         }
+        destination
     }
 
     /// Continues the client's command after a step. After the last step, returns the destination and the reply.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use super::key_query::{KeyList, Query, Step, StepResult};
 use super::listing::Listing;
 use crate::commands::table::Row;
@@ -23,15 +23,12 @@ use crate::shard::jobs::io::{ErrorReply, Io};
 
 impl<D: Disk> Dispatch<'_, D> {
     /// SCAN in a cluster.
-    pub(super) fn route_wide_scan(&mut self, row: &'static Row, args: Args<'_>, position: Position) {
+    pub(super) fn route_wide_scan(&mut self, row: &'static Row, args: Args<'_>, position: Position) -> DispatchResult {
         let options = scan_options::parse(args).expect("it was parsed for its cursor");
-        if self.may_ask(row, 1, args).is_none() {
-            return;
-        }
+        self.check_sendable(1, args)?;
         let extent = self.extent();
         let (coverage, only_node) = if extent == Extent::Cluster {
-            let Some(coverage) = self.cluster_coverage() else { return };
-            (coverage, None)
+            (self.cluster_coverage()?, None)
         } else {
             (Arc::clone(self.core.cluster.coverage().all()), Some(self.core.cluster.view.own))
         };
@@ -41,12 +38,10 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut first = None;
         if let ScanStep::Ask { from, end, count, .. } = scan.next(&coverage) {
             // The first step is planned here, so that a SCAN without a quorum counts as rejected, not as failed.
-            match Listing::of_step(&self.core.view_for_jobs(), query.clone(), Step { from, end, count }) {
-                Ok(listing) => first = Some(listing),
-                Err(text) => return self.refuse(&text),
-            }
+            first = Some(Listing::of_step(&self.core.view_for_jobs(), query.clone(), Step { from, end, count })?);
         }
         self.spawn(row.name, scan_all_replicas(self.core.jobs.io(), query, scan, coverage, first));
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
 
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, DispatchResult};
 use super::peer_parts::BUSY;
 use crate::commands::Args;
 use crate::commands::survey::{self, Query, Question, Survey};
@@ -33,22 +33,22 @@ pub(super) fn why_unavailable(view: &ClusterView, node: NodeId) -> Option<&'stat
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    pub(super) fn route_survey(&mut self, row: &Row, args: Args<'_>) {
+    pub(super) fn route_survey(&mut self, row: &Row, args: Args<'_>) -> DispatchResult {
         let client = &self.requester.client;
-        let query = match Query::parse(&self.core.node, self.core.number, client.database, row, args) {
-            Ok(_) if self.core.jobs.count(JOB) >= limits::SURVEYS_MAX => return self.refuse(BUSY),
-            Ok(query) => query,
-            Err(text) => return self.refuse(&text),
-        };
+        let query = Query::parse(&self.core.node, self.core.number, client.database, row, args)?;
+        if self.core.jobs.count(JOB) >= limits::SURVEYS_MAX {
+            return Err(BUSY.into());
+        }
         let user = client.restricted_user().and(client.user.clone());
         if matches!(query.question, Question::Events)
             && user.as_ref().is_some_and(|user| !user.may_read_all_with(row, args))
         {
-            return self.refuse("NOPERM the log can name any key, so EVENTS needs the right to read all keys");
+            return Err("NOPERM the log can name any key, so EVENTS needs the right to read all keys".into());
         }
         let survey = Survey::new(Arc::clone(&self.core.cluster.view), client.protocol, user);
         self.spawn(JOB, answer(self.core.jobs.io(), query, survey));
         self.requester.replies.exempt_last_from_timing();
+        Ok(())
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::Database;
 
 use super::combine::Combine;
 use super::transaction::{Exec, Plan};
@@ -24,8 +23,9 @@ use crate::shard::clients::session::Alone;
 use crate::shard::core::Core;
 use crate::shard::execution::escalation::{coordinator_of, start_timing_of};
 use crate::shard::execution::transaction::Timeline;
+use crate::shard::jobs::io::ErrorReply;
 use crate::shard::routing::atomicity::{AtomicOptions, FallbackCause, supports_transactions};
-use crate::shard::routing::dispatch::{Dispatch, check_keys};
+use crate::shard::routing::dispatch::{Dispatch, DispatchResult, check_keys};
 use crate::shard::routing::traces::TraceOrigin;
 
 /// The command that a transaction answers.
@@ -140,49 +140,49 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(in crate::shard::routing) fn run_atomic(&mut self, row: &'static Row, args: Args<'_>, options: AtomicOptions) {
         self.requester.client.commands += 1;
         self.requester.client.last_served = None;
-        if !self.answers_as_loading(row) && self.admit(row, args) && self.admit_transaction(row) {
-            match row.command() {
-                Some(Command::Exec) => self.exec(Some(options)),
-                _ => self.begin_statement(Purpose::Command, row, args, options),
-            }
+        if !self.answers_as_loading(row)
+            && let Err(error) = self.check_and_submit(row, args, options)
+        {
+            self.reject(error);
         }
         self.requester.client.end_command();
     }
 
-    /// Refuses a command that needs a transaction while a member has none. Returns false then.
-    pub(super) fn admit_transaction(&mut self, row: &Row) -> bool {
-        let is_supported = supports_transactions(self.core);
-        if !is_supported {
-            self.refuse_with(|out| table::refuse(out, &format!("{} on several keys", row.title()), &OLD_MEMBER));
+    fn check_and_submit(&mut self, row: &'static Row, args: Args<'_>, options: AtomicOptions) -> DispatchResult {
+        self.admit(row, args)?;
+        self.admit_transaction(row)?;
+        match row.command() {
+            Some(Command::Exec) => self.exec(Some(options)).map(drop),
+            _ => self.begin_statement(Purpose::Command, row, args, options),
         }
-        is_supported
     }
 
-    /// Checks a command's keys, and finds its script. The error is the reply.
-    fn statement(&mut self, database: Database, row: &'static Row, args: Args<'_>) -> Result<Statement, String> {
-        let mut script = None;
-        if let (Route::Script, Some(command)) = (row.route, row.command()) {
-            scripts::declared_keys(args)?;
-            script = Some(self.core.scripts.find(command, args)?);
+    /// Refuses a command that needs a transaction while a member has none.
+    pub(super) fn admit_transaction(&self, row: &Row) -> DispatchResult {
+        if supports_transactions(self.core) {
+            return Ok(());
         }
-        check_keys(database, row, args)?;
-        Ok(Statement { row, database, args: OwnedArgs::of(args), script })
+        Err(ErrorReply::written_by(|out| table::refuse(out, &format!("{} on several keys", row.title()), &OLD_MEMBER)))
     }
 
-    /// Begins the transaction of one command.
+    /// Checks a command's keys, finds its script, and begins its transaction.
     pub(super) fn begin_statement(
         &mut self,
         purpose: Purpose,
         row: &'static Row,
         args: Args<'_>,
         options: AtomicOptions,
-    ) {
-        match self.statement(self.requester.client.database, row, args) {
-            Ok(statement) => {
-                self.begin_atomic(purpose, Transaction::new(vec![statement], Vec::new(), self.reply_as()), options);
-            }
-            Err(text) => self.refuse(&text),
+    ) -> DispatchResult {
+        let mut script = None;
+        if let (Route::Script, Some(command)) = (row.route, row.command()) {
+            scripts::declared_keys(args)?;
+            script = Some(self.core.scripts.find(command, args)?);
         }
+        let database = self.requester.client.database;
+        check_keys(database, row, args)?;
+        let statement = Statement { row, database, args: OwnedArgs::of(args), script };
+        self.begin_atomic(purpose, Transaction::new(vec![statement], Vec::new(), self.reply_as()), options);
+        Ok(())
     }
 
     pub(super) fn begin_atomic(&mut self, purpose: Purpose, mut transaction: Transaction, options: AtomicOptions) {

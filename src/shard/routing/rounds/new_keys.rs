@@ -27,7 +27,7 @@ use crate::limits;
 use crate::shard::execution::request::ReplyBytes;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{Io, Part};
-use crate::shard::routing::dispatch::{Dispatch, check_keys};
+use crate::shard::routing::dispatch::{Dispatch, DispatchResult, check_keys};
 
 const NO: &[u8] = b":0\r\n";
 const YES: &[u8] = b":1\r\n";
@@ -43,16 +43,15 @@ fn unit(command: &[u8], name: &[u8], rest: Args<'_>) -> Unit {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// MSETNX.
-    pub(super) fn set_new_keys(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn set_new_keys(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let database = self.requester.client.database;
         let keys = args.len() / 2;
-        if let Err(text) = check_keys(database, row, args) {
-            return self.refuse(&text);
-        }
+        check_keys(database, row, args)?;
         if keys > limits::NEW_KEYS_MAX {
-            return self.refuse(&format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX));
+            return Err(format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX).into());
         }
         self.begin(begin(self.core.jobs.io(), self.reply_as(), database, args), true);
+        Ok(())
     }
 }
 

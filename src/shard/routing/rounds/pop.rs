@@ -42,8 +42,9 @@ use crate::commands::{Args, blocking};
 use crate::config::runtime::TransactionMode;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::execution::waiters::{Interest, Waiter};
+use crate::shard::jobs::io::ErrorReply;
 use crate::shard::routing::atomicity::supports_transactions;
-use crate::shard::routing::dispatch::Dispatch;
+use crate::shard::routing::dispatch::{Dispatch, DispatchResult};
 use crate::shard::routing::signal::{Signal, SignalKind};
 
 /// The reply of a pop that has not looked at its keys, so that null could be wrong.
@@ -341,7 +342,7 @@ impl MultiStepCommands {
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) {
+    pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) -> DispatchResult {
         let database = self.requester.client.database;
         let mut seen = BTreeSet::new();
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
@@ -351,8 +352,10 @@ impl<D: Disk> Dispatch<'_, D> {
             _ if row.group == Group::Stream && positions.len() > 1 => Atomicity::Streams,
             _ if names.len() == 1 || mutated(Mutation::PopIgnoresEarlierKeys) && !is_move(row) => Atomicity::None,
             _ if is_move(row) => Atomicity::Move,
-            TransactionMode::Strict if !self.admit_transaction(row) => return,
-            TransactionMode::Strict => Atomicity::LaterKeys { may_fall_back: false },
+            TransactionMode::Strict => {
+                self.admit_transaction(row)?;
+                Atomicity::LaterKeys { may_fall_back: false }
+            }
             TransactionMode::Auto if supports_transactions(self.core) => Atomicity::LaterKeys { may_fall_back: true },
             TransactionMode::Auto | TransactionMode::PerKey => Atomicity::None,
         };
@@ -389,7 +392,8 @@ impl<D: Disk> Dispatch<'_, D> {
         });
         if row.group == Group::Stream {
             let first = pop.begin_resolving(database, args, &positions);
-            return self.begin((Kind::Pop(pop), Step::Round(first)), true);
+            self.begin((Kind::Pop(pop), Step::Round(first)), true);
+            return Ok(());
         }
         self.requester.has_pop = deadline_us.is_some();
         if self.requester.has_pop && self.requester.has_left {
@@ -399,6 +403,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let first = Step::Round(vec![pop.unit(&attempt)]);
         pop.phase = Phase::Trying(attempt);
         self.begin((Kind::Pop(pop), first), true);
+        Ok(())
     }
 
     /// Decides the next step of a pop, after an attempt or a wait.
@@ -493,9 +498,8 @@ impl<D: Disk> Dispatch<'_, D> {
             let checks_all = !follows_unit || pop.atomicity == Atomicity::Move;
             let args = if checks_all { pop.command.arguments() } else { pop.on_key(attempt.key) };
             if let Err(denial) = user.check(pop.row, &args) {
-                let mut reply = Vec::new();
-                writer::error(&mut reply, &self.log_denial(denial, "toplevel", pop.row, &args));
-                return Decision::Reply(reply);
+                let text = self.log_denial(denial, "toplevel", pop.row, &args);
+                return Decision::Reply(ErrorReply::from(text).into_bytes());
             }
         }
         match pop.atomicity {

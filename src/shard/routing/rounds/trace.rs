@@ -21,37 +21,29 @@ use crate::shard::execution::request::Request;
 use crate::shard::execution::transaction::Timeline;
 use crate::shard::jobs::io::Part;
 use crate::shard::routing::atomicity::{AtomicOptions, Path};
-use crate::shard::routing::dispatch::{Dispatch, check_keys};
+use crate::shard::routing::dispatch::{Dispatch, DispatchResult, check_keys};
 use crate::shard::routing::traces::TraceOrigin;
 
 impl<D: Disk> Dispatch<'_, D> {
-    pub(super) fn trace(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn trace(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let command = &args[1..];
         let database = self.requester.client.database;
         let atomic = trace::row_of(command).filter(|row| matches!(self.path_of(row, command), Path::Atomic(_)));
-        let traced = match atomic.map_or_else(|| trace::traced_row(command), Ok) {
-            Ok(_) if self.requester.client.transaction.is_some() => {
-                return self.refuse("ERR DYN.TRACE is not allowed after WATCH");
-            }
-            Ok(traced) => traced,
-            Err(text) => return self.refuse(text),
-        };
-        if !self.admit(traced, command) {
-            return;
+        let traced = atomic.map_or_else(|| trace::traced_row(command), Ok)?;
+        if self.requester.client.transaction.is_some() {
+            return Err("ERR DYN.TRACE is not allowed after WATCH".into());
         }
-        if let Err(text) = check_keys(database, traced, command) {
-            return self.refuse(&text);
-        }
+        self.admit(traced, command)?;
+        check_keys(database, traced, command)?;
         let arrived_us = self.requester.replies.arrived_ns / 1000;
         let dispatched_us = self.core.precise_ns() / 1000;
         let origin = TraceOrigin { core: self.core.number, arrived_us, dispatched_us };
         if atomic.is_some() {
-            if self.admit_transaction(traced) {
-                let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
-                self.begin_statement(Purpose::Trace(origin), traced, command, options);
-                self.requester.replies.exempt_last_from_timing();
-            }
-            return;
+            self.admit_transaction(traced)?;
+            let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
+            self.begin_statement(Purpose::Trace(origin), traced, command, options)?;
+            self.requester.replies.exempt_last_from_timing();
+            return Ok(());
         }
         if traced.route == Route::Protocol {
             self.lower_guarantee_by_options(traced, command);
@@ -67,6 +59,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let job = async move { Ok(io.send(part).await.into_vec()) };
         self.begin((Kind::Trace, Step::Job(row.name, Box::pin(job))), true);
         self.requester.replies.exempt_last_from_timing();
+        Ok(())
     }
 }
 

@@ -33,7 +33,7 @@ use crate::commands::{Args, scripts};
 use crate::shard::clients::replies::{Captured, ReplyKind};
 use crate::shard::execution::request::ReplyBytes;
 use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_key};
-use crate::shard::routing::dispatch::{Dispatch, check_keys};
+use crate::shard::routing::dispatch::{Destination, Dispatch, DispatchResult, check_keys};
 use crate::shard::routing::ordering::is_on_all_keys;
 use crate::shard::routing::queued_listings::check_listings;
 
@@ -178,44 +178,44 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Intercepts a checked command of a client that has a transaction or watches keys. Returns false if the command
     /// should run normally.
     #[cold]
-    pub(in crate::shard::routing) fn takes_into_transaction(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+    pub(in crate::shard::routing) fn takes_into_transaction(
+        &mut self,
+        row: &'static Row,
+        args: Args<'_>,
+    ) -> DispatchResult<bool> {
         let command = row.command().expect("refused rows were answered");
         if transactions::is_never_queued(command) {
-            return false;
+            return Ok(false);
         }
         let Some(transaction) = transactions::open(&mut self.requester.client) else {
-            return self.reads_watched(row, args);
+            return Ok(self.reads_watched(row, args));
         };
-        let room = if transactions::may_queue(row, command, args) {
-            check_listings(transaction, row).and_then(|()| transaction.share.grow(&self.core.transactions, args))
-        } else {
-            Err("ERR Command not allowed inside a transaction".to_owned())
-        };
-        match room {
-            Ok(()) => {
-                transaction.queued.get_or_insert_default().push((row, OwnedArgs::of(args)));
-                // An EXEC that was refused may have left some.
-                self.requester.replies.captured = Captured::default();
-                self.reply(|out| out.extend_from_slice(writer::QUEUED));
-            }
-            Err(text) => self.refuse(&text),
+        if !transactions::may_queue(row, command, args) {
+            return Err("ERR Command not allowed inside a transaction".into());
         }
-        true
+        check_listings(transaction, row)?;
+        transaction.share.grow(&self.core.transactions, args)?;
+        transaction.queued.get_or_insert_default().push((row, OwnedArgs::of(args)));
+        // An EXEC that was refused may have left some.
+        self.requester.replies.captured = Captured::default();
+        self.reply(|out| out.extend_from_slice(writer::QUEUED));
+        Ok(true)
     }
 
     /// EXEC: as a transaction with these options, or else key by key.
-    pub(super) fn exec(&mut self, atomic: Option<AtomicOptions>) {
+    pub(super) fn exec(&mut self, atomic: Option<AtomicOptions>) -> DispatchResult<Destination> {
         let client = &mut self.requester.client;
         let Some(transaction) = client.transaction.take_if(|transaction| transaction.queued.is_some()) else {
-            return self.refuse("ERR EXEC without MULTI");
+            return Err("ERR EXEC without MULTI".into());
         };
         let transactions::Transaction { queued, is_aborted, watched, is_outdated, share } = *transaction;
         let protocol = client.protocol;
         if is_aborted {
-            return self.refuse("EXECABORT Transaction discarded because of previous errors.");
+            return Err("EXECABORT Transaction discarded because of previous errors.".into());
         }
         if is_outdated {
-            return self.reply(|out| writer::null_array(out, protocol));
+            self.reply(|out| writer::null_array(out, protocol));
+            return Ok(Destination::Here);
         }
         let mut statements = Vec::new();
         let mut database = client.database;
@@ -229,20 +229,19 @@ impl<D: Disk> Dispatch<'_, D> {
                 commands.push(Queued::Answered(reply));
                 continue;
             }
-            match self.check_queued(&mut statements, &mut database, row, command) {
-                Ok(command) => commands.push(command),
-                Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
-            }
+            let checked = self.check_queued(&mut statements, &mut database, row, command);
+            commands.push(checked.map_err(|text| format!("EXECABORT Transaction discarded because of: {text}"))?);
         }
         let exec = Exec { commands, _share: share };
         let watched: Vec<_> = watched.into_iter().collect();
         if let Some(options) = atomic {
             let transaction = Transaction::new(statements, watched, self.reply_as());
-            return self.begin_atomic(Purpose::Exec(exec), transaction, options);
+            self.begin_atomic(Purpose::Exec(exec), transaction, options);
+            return Ok(Destination::Elsewhere);
         }
         let plan = Plan::new(exec, &statements, &watched, protocol);
         let holds_client = plan.exec.has_keyless_command() || plan.rounds.len() > 1;
-        self.begin(plan.next_round(), holds_client);
+        Ok(self.begin(plan.next_round(), holds_client))
     }
 
     /// Checks a queued command, and adds it to the statements if it is one. An error is a refusal that Redis does not

@@ -10,7 +10,7 @@ use crate::commands::table::{Route, Row, flag};
 use crate::commands::unit::Ran;
 use crate::commands::{Args, transactions};
 use crate::shard::execution::request::ReplyBytes;
-use crate::shard::routing::dispatch::{Dispatch, check_keys};
+use crate::shard::routing::dispatch::{Dispatch, DispatchResult, check_keys};
 use crate::shard::routing::signal::{Signal, SignalKind};
 
 /// Such a command in flight.
@@ -23,29 +23,27 @@ pub(super) struct Watch {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// WATCH.
-    pub(super) fn watch(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn watch(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let client = &mut self.requester.client;
         if transactions::open(client).is_some() {
-            return self.reply(|out| writer::error(out, "ERR WATCH inside MULTI is not allowed"));
+            self.reply(|out| writer::error(out, "ERR WATCH inside MULTI is not allowed"));
+            return Ok(());
         }
         let database = client.database;
         let transaction = client.transaction.get_or_insert_default();
-        if let Err(text) = check_keys(database, row, args) {
-            return self.refuse(&text);
-        }
+        check_keys(database, row, args)?;
         let mut units = Units::default();
         for key in &args[1..] {
             let name = database.name(key);
             if !transaction.watched.contains_key(&name) {
-                if let Err(text) = transaction.share.retain(&self.core.transactions, &name) {
-                    return self.refuse(&text);
-                }
+                transaction.share.retain(&self.core.transactions, &name)?;
                 self.routing.signal(self.core, &Signal::about(SignalKind::Retain, &name));
                 units.of(name);
             }
         }
         let (watch, first) = Watch::begin(units, None, |_| true);
         self.begin((Kind::Watch(watch), first), true);
+        Ok(())
     }
 
     /// Runs a read of watched keys so that their versions are compared. In a cluster two reads may reach different
