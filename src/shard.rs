@@ -75,7 +75,6 @@ use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, Phase};
 use crate::peers::Channel;
 use crate::peers::core_inbox::{Connected, CoreEvent, PeerCore};
-use answers::ReplyRouter;
 use clients::Clients;
 use core::Core;
 use execution::request::{Reply, ReplyTo, Request};
@@ -163,12 +162,6 @@ impl<D: Disk> Shard<D> {
         shard
     }
 
-    /// Splits the borrow into the core state, execution, and the reply path.
-    fn layers(&mut self) -> (&mut Core, &mut Execution<D>, ReplyRouter<'_>) {
-        let Self { core, clients, routing, execution, links, .. } = self;
-        (core, execution, ReplyRouter { clients, routing, links })
-    }
-
     /// Begins an event-loop iteration.
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
@@ -248,9 +241,8 @@ impl<D: Disk> Shard<D> {
                 Err(failure) => {
                     let mut reply = Vec::new();
                     failures::write(&mut reply, failure);
-                    let (core, _, mut router) = self.layers();
-                    core_part::count_part(core, request, to, &reply);
-                    return router.reply(core, to, &reply);
+                    core_part::count_part(&mut self.core, request, to, &reply);
+                    return self.reply(to, &reply);
                 }
             }
         }
@@ -299,8 +291,7 @@ impl<D: Disk> Shard<D> {
             core.start_timing();
             let requester = &mut clients.session(session).requester;
             if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, result) {
-                let (core, _, mut router) = self.layers();
-                router.reply(core, to, &reply);
+                self.reply(to, &reply);
             } else {
                 self.check_blocked_session(session);
             }

@@ -2,10 +2,13 @@
 
 use std::net::SocketAddr;
 
+use annulus_engine::Disk;
+
+use super::Shard;
 use super::clients::Clients;
 use super::core::Core;
-use super::execution::Answers;
 use super::execution::request::{Reply, ReplyBytes, ReplyTo};
+use super::execution::{Answers, Execution};
 use super::links::Links;
 use super::routing::Routing;
 use crate::peers::Channel;
@@ -13,9 +16,29 @@ use crate::peers::core_inbox::PeerCore;
 
 /// The components that a reply may pass through.
 pub(super) struct ReplyRouter<'a> {
-    pub(super) clients: &'a mut Clients,
-    pub(super) routing: &'a mut Routing,
-    pub(super) links: &'a mut Links,
+    clients: &'a mut Clients,
+    routing: &'a mut Routing,
+    links: &'a mut Links,
+}
+
+impl<D: Disk> Shard<D> {
+    /// Splits the borrow into the core state, execution, and the reply path.
+    pub(super) fn layers(&mut self) -> (&mut Core, &mut Execution<D>, ReplyRouter<'_>) {
+        let Self { core, clients, routing, execution, links, .. } = self;
+        (core, execution, ReplyRouter { clients, routing, links })
+    }
+
+    /// Sends a complete reply.
+    pub(super) fn reply(&mut self, to: ReplyTo, reply: &[u8]) {
+        let (core, _, mut router) = self.layers();
+        router.reply(core, to, reply);
+    }
+
+    /// Sends an error reply.
+    pub(super) fn fail(&mut self, to: ReplyTo, text: &str) {
+        let (core, _, mut router) = self.layers();
+        router.fail(core, to, text);
+    }
 }
 
 impl Answers for ReplyRouter<'_> {

@@ -11,7 +11,6 @@ use annulus_net::resp::writer;
 
 use super::Shard;
 use super::core::Core;
-use super::execution::Answers;
 use super::execution::request::{ReplyTo, Request};
 use super::execution::waiters::Notice;
 use super::links::Links;
@@ -54,9 +53,8 @@ impl<D: Disk> Shard<D> {
             }
             Err(text) => writer::error(&mut reply, text),
         }
-        let (core, _, mut router) = self.layers();
-        super::core_part::count_part(core, request, to, &reply);
-        router.reply(core, to, &reply);
+        super::core_part::count_part(&mut self.core, request, to, &reply);
+        self.reply(to, &reply);
     }
 
     fn on_signal(&mut self, signal: &Signal<'_>) {

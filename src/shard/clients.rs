@@ -46,7 +46,7 @@ const BLOCKED_INPUT_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub struct Clients {
     pub(super) sessions: Sessions,
-    pub(super) held_pushes: invalidations::HeldPushes,
+    held_pushes: invalidations::HeldPushes,
     /// Sessions that may have output to send at the end of the iteration.
     dirty: Vec<u32>,
     /// Sessions whose output waits a moment for replies that come behind it.
@@ -56,7 +56,7 @@ pub struct Clients {
     /// Sessions whose next command publishes, and waits for flow control.
     publishers: Vec<u32>,
     /// Sessions that wait for the end of CLIENT PAUSE.
-    pub(super) paused: BTreeSet<u32>,
+    paused: BTreeSet<u32>,
     /// Subscribers that have much to read.
     lagging: Vec<u32>,
     /// This iteration sends to a lagging subscriber.

@@ -3,7 +3,6 @@
 use annulus_engine::Disk;
 
 use super::core::Core;
-use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
 use super::{Shard, figures};
 use crate::commands::data::Outcome;
@@ -92,10 +91,7 @@ impl<D: Disk> Shard<D> {
         }
         let Self { core, execution, .. } = self;
         match outcome {
-            Outcome::Done(None) => {
-                let (core, _, mut router) = self.layers();
-                router.reply(core, to, &reply);
-            }
+            Outcome::Done(None) => self.reply(to, &reply),
             Outcome::Done(Some(commit)) => execution.wait_for_commit(commit, to, &reply),
             Outcome::Stall => assert_eq!(execution.stall(request.park(to)), Reply::Later),
             Outcome::Snapshot => {

@@ -3,7 +3,6 @@
 use annulus_engine::Disk;
 
 use super::{Shard, figures};
-use crate::node::telemetry::metrics::Metric;
 
 impl<D: Disk> Shard<D> {
     /// Feeds the monitors, and ends a pause. It runs before replies are sent.
@@ -25,8 +24,7 @@ impl<D: Disk> Shard<D> {
             clients.release_paused();
             core.interception.is_active = core.node.monitors.is_active() || !core.interception.traced.is_empty();
         }
-        if core.counts.get(Metric::ClientsPaused) != clients.paused.len() as u64 {
-            core.counts.set(Metric::ClientsPaused, clients.paused.len() as u64);
+        if clients.count_paused(core) {
             figures::publish(core, execution, links);
         }
     }

@@ -6,7 +6,6 @@ use annulus_engine::Disk;
 use annulus_net::resp::Protocol;
 
 use super::Shard;
-use super::execution::Answers;
 use super::execution::request::{ReplyBytes, ReplyTo};
 use super::jobs::Sender;
 use super::jobs::io::{Call, ErrorReply, Gathered, Part, Place};
@@ -58,10 +57,7 @@ impl<D: Disk> Shard<D> {
                 Call::Send { parts, replies } => self.send_parts(parts, replies),
                 Call::Operate { request, replies } => self.operate_for_job(request, replies),
                 Call::EndRecording { trace, spans } => spans.send(self.core.tracer.end(trace)),
-                Call::Reply { to, reply } => {
-                    let (core, _, mut router) = self.layers();
-                    router.reply(core, to, &reply);
-                }
+                Call::Reply { to, reply } => self.reply(to, &reply),
                 Call::ScriptKeys { token, keys } => {
                     self.execution.transactions.on_listing(token, keys.map_err(ErrorReply::into_bytes));
                 }

@@ -4,7 +4,6 @@ use annulus_engine::Disk;
 
 use super::Shard;
 use super::core::reservations::REPLY_COPIES;
-use super::routing::gather::Gather;
 use crate::node::telemetry::metrics::Metric;
 
 impl<D: Disk> Shard<D> {
@@ -27,7 +26,7 @@ impl<D: Disk> Shard<D> {
             + event_bytes
             + tracking_bytes;
         execution.engine_mut().set_outside_bytes(own_bytes + core.node.page_budget.mean_bytes() + unread_bytes);
-        let gathered_bytes: usize = routing.gathers.values().map(Gather::held_bytes).sum();
+        let gathered_bytes = routing.gathers.held_bytes();
         let (waiting_reads, served_bytes) = execution.replication.large_reads();
         let stored_bytes =
             execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * (gathered_bytes + served_bytes);

@@ -6,7 +6,6 @@ use annulus_engine::Disk;
 use annulus_net::ring::ConnectionId;
 
 use super::Shard;
-use super::execution::Answers;
 use super::execution::request::Request;
 use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
@@ -74,10 +73,9 @@ impl<D: Disk> Shard<D> {
     /// Handles another node's reply to a part of a command.
     fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
-        let (core, _, mut router) = self.layers();
         match reply {
-            Ok(reply) => router.reply(core, to, reply),
-            Err(text) => router.fail(core, to, &text),
+            Ok(reply) => self.reply(to, reply),
+            Err(text) => self.fail(to, &text),
         }
     }
 
@@ -91,16 +89,14 @@ impl<D: Disk> Shard<D> {
     /// Fails this core's own parts in flight to a node.
     fn fail_asked(&mut self, node: NodeId) {
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
-            let (core, _, mut router) = self.layers();
-            router.fail(core, to, &text);
+            self.fail(to, &text);
         }
     }
 
     /// Fails the command parts that have timed out on other nodes.
     pub(super) fn expire_asked(&mut self) {
         while let Some((to, text)) = self.routing.parts.next_late(self.core.now_us()) {
-            let (core, _, mut router) = self.layers();
-            router.fail(core, to, &text);
+            self.fail(to, &text);
         }
     }
 

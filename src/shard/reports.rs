@@ -49,8 +49,7 @@ impl<D: Disk> Shard<D> {
         let key = args[row.key_argument().expect("a traced command has a key")];
         let command = Request::on_key(row, (request.protocol, asker), self.execution.key(key, request.partition), args);
         let Some(mut trace) = RunningTrace::begin(&mut self.core, &mut self.links, &command, origin) else {
-            let (core, _, mut router) = self.layers();
-            return router.fail(core, to, "BUSY too many traces are running: send it again later");
+            return self.fail(to, "BUSY too many traces are running: send it again later");
         };
         let io = self.core.jobs.io();
         let (sender, replies) = io.channel();

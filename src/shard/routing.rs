@@ -64,7 +64,7 @@ use crate::commands::consistency::ClientOptions;
 use crate::limits;
 use crate::node::shared::admin_request::NotDone;
 use crate::node::telemetry::metrics::Metric;
-use gather::Gather;
+use gather::Gathers;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::MultiStepCommands;
@@ -73,9 +73,7 @@ use rounds::MultiStepCommands;
 pub struct Routing {
     /// Queues to and from the other cores of this node.
     pub mesh: Mesh,
-    pub(super) gathers: Slab<Gather>,
-    /// The sum of their estimated sizes.
-    expected_bytes: usize,
+    pub(super) gathers: Gathers,
     pub(super) rounds: MultiStepCommands,
     /// Before this time the core does not warn again of a transaction that exceeds a limit.
     next_fallback_warning_us: u64,
@@ -97,8 +95,7 @@ impl Routing {
     pub fn new(mesh: Mesh) -> Self {
         Self {
             mesh,
-            gathers: Slab::default(),
-            expected_bytes: 0,
+            gathers: Gathers::default(),
             rounds: MultiStepCommands::default(),
             next_fallback_warning_us: 0,
             parts: PeerParts::default(),
@@ -148,24 +145,6 @@ impl Routing {
     /// Takes the next deferred command.
     pub fn next_due(&mut self) -> Option<Parked> {
         self.due.pop_front()
-    }
-
-    /// Fills in a part of a gather. After the last part, removes the gather and returns it.
-    #[inline(always)]
-    pub fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) -> Option<Gather> {
-        let pending = self.gathers.get_mut(gather);
-        if !pending.fill(part, reply) {
-            return None;
-        }
-        self.expected_bytes -= pending.expected_bytes;
-        Some(self.gathers.remove(gather))
-    }
-
-    /// Whether a further MGET of many keys may begin. Its cores answer at different times, and the early parts hold memory.
-    #[inline]
-    fn has_room_to_gather(&self, core: &Core) -> bool {
-        self.expected_bytes == 0
-            || self.expected_bytes < core.node.memory_budget.capacity() / 4 / usize::from(core.map.cores())
     }
 
     /// Whether one more admin request may wait for the control plane.

@@ -23,7 +23,6 @@ use annulus_net::resp::writer;
 
 use super::Shard;
 use super::core::tracking_notice::TrackingNotice;
-use super::execution::Answers;
 use super::execution::request::ReplyTo;
 use super::housekeeping::Drain;
 
@@ -40,17 +39,14 @@ impl<D: Disk> Shard<D> {
     fn run_tracking(&mut self) {
         self.pass_notices();
         for to in self.execution.step_tracking(&mut self.core, &mut self.links) {
-            let (core, _, mut router) = self.layers();
-            router.reply(core, to, writer::OK);
+            self.reply(to, writer::OK);
         }
-        loop {
-            self.clients.release_pushes(&mut self.core);
-            if self.core.tracking_notices.is_empty() {
-                break;
-            }
+        let mut has_held_pushes = self.clients.release_pushes(&mut self.core);
+        while !self.core.tracking_notices.is_empty() {
             self.pass_notices();
+            has_held_pushes = self.clients.release_pushes(&mut self.core);
         }
-        self.execution.observers.tracking.is_active |= !self.clients.held_pushes.is_empty();
+        self.execution.observers.tracking.is_active |= has_held_pushes;
         // The core then wakes at every tick, for the expiries.
         self.core.unpublished = true;
     }

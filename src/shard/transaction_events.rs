@@ -6,7 +6,6 @@ use annulus_engine::Disk;
 use annulus_net::resp::{reader, writer};
 
 use super::Shard;
-use super::execution::Answers;
 use super::execution::escalation::{Escalated, FIRST_TICKET};
 use super::execution::request::ReplyTo;
 use super::execution::transaction::TransactionEvent;
@@ -56,10 +55,9 @@ impl<D: Disk> Shard<D> {
     }
 
     fn publish_and_reply(&mut self, messages: Args<'_>, to: ReplyTo, reply: &[u8]) {
-        let (core, _, mut router) = self.layers();
         for message in messages.chunks(MESSAGE_ARGUMENTS) {
-            router.routing.publish_for_script(core, router.links, message);
+            self.routing.publish_for_script(&mut self.core, &mut self.links, message);
         }
-        router.reply(core, to, reply);
+        self.reply(to, reply);
     }
 }

@@ -36,10 +36,10 @@ impl<D: Disk> Shard<D> {
             }
             let (core, execution, mut router) = self.layers();
             execution.carry_out(core, &mut router);
-            for (to, envelope) in execution.transactions.drain_outgoing() {
-                router.routing.mesh.send_envelope(to, envelope);
+            for (to, envelope) in self.execution.transactions.drain_outgoing() {
+                self.routing.mesh.send_envelope(to, envelope);
             }
-            if !execution.transactions.has_due() {
+            if !self.execution.transactions.has_due() {
                 return;
             }
         }

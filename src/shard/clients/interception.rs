@@ -48,6 +48,13 @@ impl Clients {
         }
     }
 
+    /// Updates the metric of paused clients. Returns whether it has changed.
+    pub(crate) fn count_paused(&self, core: &mut Core) -> bool {
+        let before = core.counts.get(Metric::ClientsPaused);
+        core.counts.set(Metric::ClientsPaused, self.paused.len() as u64);
+        before != self.paused.len() as u64
+    }
+
     pub(crate) fn release_paused(&mut self) {
         for index in std::mem::take(&mut self.paused) {
             self.sessions.get_mut(index).blocked = Blocked::No;

@@ -74,14 +74,10 @@ impl PushQueue {
 
 /// By the ids of their clients.
 #[derive(Default)]
-pub(in crate::shard) struct HeldPushes(BTreeMap<(u64, Destination), PushQueue>);
+pub(super) struct HeldPushes(BTreeMap<(u64, Destination), PushQueue>);
 
 impl HeldPushes {
-    pub(in crate::shard) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(in crate::shard) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.0.values().map(|queue| queue.bytes).sum()
     }
 
@@ -170,10 +166,12 @@ impl Clients {
         );
     }
 
-    pub(in crate::shard) fn release_pushes(&mut self, core: &mut Core) {
+    /// Sends the invalidations that are due. Returns whether others are still held.
+    pub(in crate::shard) fn release_pushes(&mut self, core: &mut Core) -> bool {
         let mut queues = std::mem::take(&mut self.held_pushes.0);
         queues.retain(|(id, destination), queue| self.release_queue(core, *id, *destination, queue));
         self.held_pushes.0 = queues;
+        !self.held_pushes.0.is_empty()
     }
 
     /// Returns whether the queue has more.

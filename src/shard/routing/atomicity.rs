@@ -27,7 +27,7 @@ use crate::commands::connection::database_named;
 use crate::commands::consistency::Count;
 use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{Access, Command, Route, Row};
-use crate::commands::transaction::{Form, WithoutMajority, form};
+use crate::commands::transaction::{Form, Transaction, WithoutMajority, form};
 use crate::commands::{Args, scripts, transactions};
 use crate::config::runtime::TransactionMode;
 use crate::node::telemetry::metrics::Metric;
@@ -66,11 +66,36 @@ pub(super) enum FallbackCause {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct AtomicOptions {
     /// It runs key by key if it exceeds a limit.
-    pub(super) may_fall_back: bool,
-    pub(super) without_majority: WithoutMajority,
+    may_fall_back: bool,
+    without_majority: WithoutMajority,
     /// No other command of the connection is in flight beside it.
-    pub(super) is_exclusive: bool,
-    pub(super) has_script: bool,
+    is_exclusive: bool,
+    has_script: bool,
+}
+
+impl AtomicOptions {
+    /// Those of a transaction that runs alone, and has no per-key form.
+    pub(super) fn exclusive() -> Self {
+        Self { is_exclusive: true, ..Self::default() }
+    }
+
+    pub(super) fn apply_to(self, transaction: &mut Transaction) {
+        transaction.has_per_key_form = self.may_fall_back;
+        transaction.without_majority = self.without_majority;
+        transaction.is_pipelined = !self.is_exclusive;
+    }
+}
+
+impl Path {
+    /// Whether it is a transaction that may be in flight beside others of its connection.
+    pub(super) fn is_pipelined(self) -> bool {
+        matches!(self, Self::Atomic(options) if !options.is_exclusive)
+    }
+
+    /// Whether it is a transaction with a script, which may publish.
+    pub(super) fn may_publish(self) -> bool {
+        matches!(self, Self::Atomic(options) if options.has_script)
+    }
 }
 
 /// The properties of a command or a MULTI that decide its path.

@@ -462,9 +462,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.name = name;
         if is_forwarded && let Some(own_bytes) = self.core.reservations.burst_bytes(ReplyTo::Gather { gather, part: 0 })
         {
-            let bytes = own_bytes * usize::from(self.core.map.cores());
-            self.routing.gathers.get_mut(gather).expected_bytes = bytes;
-            self.routing.expected_bytes += bytes;
+            self.routing.gathers.expect_bytes(gather, own_bytes * usize::from(self.core.map.cores()));
         }
         self.core.counts.add(Metric::CoreForwards, u64::from(is_forwarded));
         Ok(if is_forwarded { Destination::Elsewhere } else { Destination::Here })
@@ -599,7 +597,7 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Answer::EveryCore(kind) => {
                 let gather = self.route_every_core(row, kind, 0..self.core.map.cores(), args);
-                self.routing.gathers.get_mut(gather).put_before(&out);
+                self.routing.gathers.put_before(gather, &out);
             }
             Answer::EveryCoreWith(kind, args) => {
                 let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();

@@ -22,7 +22,8 @@ use annulus_net::resp::writer;
 use annulus_object::Database;
 
 use super::dispatch::Dispatch;
-use super::key_query::{KeyList, Query, Step, StepResult};
+use super::key_query::{KeyList, Query, Step};
+use super::scan::StepResult;
 use super::{gather, scan};
 use crate::commands::events::OF_FLUSHDB;
 use crate::commands::table::Gather as GatherKind;
@@ -120,13 +121,7 @@ async fn find_keys(io: &Io, query: &Query, coverage: &Coverage, from: Position) 
         let reply = io.send(query.step_part(&io.view(), peer, step)).await;
         ErrorReply::check(&reply)?;
         let reply = step.read_reply(&io.view(), peer, &reply);
-        let is_complete = reply.reached == Position::at(step.end);
-        Ok(StepResult {
-            keys: KeyList::of_step(&reply),
-            reached: reply.reached,
-            is_complete,
-            has_failed_replica: false,
-        })
+        Ok(StepResult::new(step, KeyList::of_step(&reply), reply.reached, false))
     };
     scan::walk(BaseScan::new(from, None, limits::SCAN_STEP_KEYS_MAX), coverage, list_step).await
 }

@@ -5,12 +5,15 @@
 
 use annulus_net::resp::{Protocol, reader, writer};
 
+use super::Routing;
 use crate::commands::failures::says_nothing_done;
 use crate::commands::range;
 use crate::commands::table::Gather as Kind;
 use crate::limits;
 use crate::shard::clients::replies::ReplyKind;
+use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
+use crate::shard::slab::Slab;
 
 const TOO_LARGE: &[u8] = b"-ERR the values of these keys do not fit into memory-limit: name fewer keys\r\n";
 /// The error of a command that wrote some keys and was refused for others. The reason is appended.
@@ -35,7 +38,64 @@ pub struct Gather {
     bytes: usize,
     bytes_max: usize,
     /// An estimate of all replies, if they are large.
-    pub(super) expected_bytes: usize,
+    expected_bytes: usize,
+}
+
+/// A core's gathers in flight.
+#[derive(Default)]
+pub(in crate::shard) struct Gathers {
+    pending: Slab<Gather>,
+    /// The sum of their estimated sizes.
+    expected_bytes: usize,
+}
+
+impl Gathers {
+    /// Adds a gather, and returns its index.
+    #[inline]
+    pub(in crate::shard) fn insert(&mut self, gather: Gather) -> u32 {
+        self.pending.insert(gather)
+    }
+
+    /// See [`Gather::put_before`].
+    pub(super) fn put_before(&mut self, gather: u32, head: &[u8]) {
+        self.pending.get_mut(gather).put_before(head);
+    }
+
+    /// Notes that the replies of a gather will be large.
+    pub(super) fn expect_bytes(&mut self, gather: u32, bytes: usize) {
+        self.pending.get_mut(gather).expected_bytes = bytes;
+        self.expected_bytes += bytes;
+    }
+
+    /// Whether a further MGET of many keys may begin. Its cores answer at different times, and the early parts hold memory.
+    #[inline]
+    pub(super) fn has_room(&self, core: &Core) -> bool {
+        self.expected_bytes == 0
+            || self.expected_bytes < core.node.memory_budget.capacity() / 4 / usize::from(core.map.cores())
+    }
+
+    /// The memory of the replies that they hold.
+    pub(in crate::shard) fn held_bytes(&self) -> usize {
+        self.pending.values().map(|gather| gather.bytes.min(gather.bytes_max)).sum()
+    }
+
+    #[cfg(test)]
+    pub(in crate::shard) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+}
+
+impl Routing {
+    /// Fills in a part of a gather. After the last part, removes the gather and returns it.
+    #[inline(always)]
+    pub fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) -> Option<Gather> {
+        let pending = self.gathers.pending.get_mut(gather);
+        if !pending.fill(part, reply) {
+            return None;
+        }
+        self.gathers.expected_bytes -= pending.expected_bytes;
+        Some(self.gathers.pending.remove(gather))
+    }
 }
 
 impl Gather {
@@ -62,11 +122,6 @@ impl Gather {
     /// Replaces the replies beyond so many bytes with an error. The parts must only read.
     pub(super) fn limit_to(&mut self, bytes: usize) {
         self.bytes_max = bytes;
-    }
-
-    /// The memory of the replies that it holds.
-    pub(in crate::shard) fn held_bytes(&self) -> usize {
-        self.bytes.min(self.bytes_max)
     }
 
     /// Prepends the start of a larger reply to the gathered one, such as a map's header and its first values.

@@ -114,14 +114,3 @@ impl KeyList {
         out.extend_from_slice(&self.encoded);
     }
 }
-
-/// The result of one step.
-pub(super) struct StepResult {
-    pub(super) keys: KeyList,
-    /// The position at which the next step begins.
-    pub(super) reached: Position,
-    /// The step has come to its end, and has not just used up its count.
-    pub(super) is_complete: bool,
-    /// A replica has not answered, although the step has had its quorum.
-    pub(super) has_failed_replica: bool,
-}

@@ -17,8 +17,9 @@ use annulus_net::resp::reader::{array_items, read_bulk};
 use annulus_object::keyspace::Policy;
 
 use super::dispatch::key_bytes_max;
-use super::key_query::{KeyList, Query, Step, StepResult};
+use super::key_query::{KeyList, Query, Step};
 use super::range_pages::RangePages;
+use super::scan::StepResult;
 use crate::commands::consistency::Count;
 use crate::commands::glob;
 use crate::commands::range::ALLOWS_PARTIAL;
@@ -116,8 +117,7 @@ impl Listing {
             unreachable!("a replica has answered the step")
         };
         let reached = if mutated(Mutation::ScanFollowsFarthestReplica) { most } else { least };
-        let is_complete = reached == Position::at(step.end);
-        Ok(StepResult { keys: self.found, reached, is_complete, has_failed_replica: self.error.is_some() })
+        Ok(StepResult::new(step, self.found, reached, self.error.is_some()))
     }
 
     /// Asks the replicas for their keys, merges the lists, and reads the disputed keys.

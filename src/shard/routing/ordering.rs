@@ -144,9 +144,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut is_exclusive = false;
         let is_plain = match row.route {
             Route::OneKey => true,
-            Route::Gather(Gather::Positions)
-                if args.len() > FEW_KEYS && !self.routing.has_room_to_gather(self.core) =>
-            {
+            Route::Gather(Gather::Positions) if args.len() > FEW_KEYS && !self.routing.gathers.has_room(self.core) => {
                 return Blocked::Memory;
             }
             Route::Gather(_) => {
@@ -234,10 +232,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Why a command with these needs may not run now. Records the barrier at which it waits.
     fn why_waiting(&mut self, needs: Needs, path: Path, key: Option<&[u8]>) -> Blocked {
         let Requester { client, replies, barriers, transactions, .. } = &*self.requester;
-        let atomic = if let Path::Atomic(options) = path { Some(options) } else { None };
-        let is_pipelined = (1..limits::SESSION_TRANSACTIONS_MAX).contains(transactions)
-            && atomic.is_some_and(|options| !options.is_exclusive);
-        let meets_transaction = *transactions > 0 || atomic.is_some() || path == Path::Exclusive;
+        let is_pipelined = (1..limits::SESSION_TRANSACTIONS_MAX).contains(transactions) && path.is_pipelined();
+        let meets_transaction = *transactions > 0 || matches!(path, Path::Atomic(_) | Path::Exclusive);
         let barrier = match needs {
             _ if needs.all || self.order() == CommandOrder::Strict => Some(barriers.any),
             _ if is_pipelined => None,
@@ -254,7 +250,7 @@ impl<D: Disk> Dispatch<'_, D> {
             self.requester.barriers.awaited = barrier;
             return Blocked::Outstanding;
         }
-        let may_publish = needs.window || atomic.is_some_and(|options| options.has_script);
+        let may_publish = needs.window || path.may_publish();
         if may_publish && self.routing.parts.windows.is_full() { Blocked::Window } else { Blocked::No }
     }
 

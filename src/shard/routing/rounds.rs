@@ -205,8 +205,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.begin(Combine::begin(database, row, args), true);
             }
             Form::AtomicOnly if !may_block(row, args) => {
-                let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
-                self.begin_statement(Purpose::Command, row, args, options)?;
+                self.begin_statement(Purpose::Command, row, args, AtomicOptions::exclusive())?;
             }
             _ => self.begin_pop(row, args, row.keys_in(args)?)?,
         }

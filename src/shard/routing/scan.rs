@@ -11,7 +11,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::dispatch::{Dispatch, DispatchResult};
-use super::key_query::{KeyList, Query, Step, StepResult};
+use super::key_query::{KeyList, Query, Step};
 use super::listing::Listing;
 use crate::commands::table::Row;
 use crate::commands::{Args, scan_options};
@@ -20,6 +20,25 @@ use crate::node::view::coverage::{BaseScan, Coverage, Extent, Position, ScanStep
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{ErrorReply, Io};
+
+/// The result of one step.
+pub(super) struct StepResult {
+    keys: KeyList,
+    /// The position at which the next step begins.
+    reached: Position,
+    /// The keys that count against the SCAN's COUNT.
+    examined: usize,
+    /// A replica has not answered, although the step has had its quorum.
+    has_failed_replica: bool,
+}
+
+impl StepResult {
+    pub(super) fn new(step: Step, keys: KeyList, reached: Position, has_failed_replica: bool) -> Self {
+        // A step that stopped before its end has used up its count.
+        let examined = if reached == Position::at(step.end) { keys.len() } else { step.count.max(keys.len()) };
+        Self { keys, reached, examined, has_failed_replica }
+    }
+}
 
 impl<D: Disk> Dispatch<'_, D> {
     /// SCAN in a cluster.
@@ -82,9 +101,7 @@ pub(super) async fn walk(
             ScanStep::Done { cursor } => return Ok((keys, cursor)),
         };
         let listed = list_step(peer, step).await?;
-        // A step that stopped before its end has used up its count.
-        let examined = if listed.is_complete { listed.keys.len() } else { step.count.max(listed.keys.len()) };
-        scan.on_answer(listed.reached, examined);
+        scan.on_answer(listed.reached, listed.examined);
         keys.append(&listed.keys);
         // Further steps would wait for the same replica.
         if listed.has_failed_replica || keys.bytes() >= limits::SCAN_STEP_BYTES {

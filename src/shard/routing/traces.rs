@@ -3,6 +3,8 @@
 //! ```text
 //! begin: this core and the replicas record ─▶ the command runs ─▶ a survey collects the spans ─▶ the reply
 //! ```
+//!
+//! The trace of a transaction shows the phases that its coordinator reports.
 
 use std::sync::Arc;
 
@@ -14,11 +16,14 @@ use serde::{Deserialize, Serialize};
 use super::surveys::{collect_reports, why_unavailable};
 use crate::commands::survey::trace::{self, Operation, Span, Traced};
 use crate::commands::survey::{Query, Question, Survey};
+use crate::commands::transaction::Transaction;
 use crate::node::view::coverage;
 use crate::peers::Channel;
 use crate::shard::core::Core;
 use crate::shard::core::tracer;
+use crate::shard::execution::escalation::coordinator_of;
 use crate::shard::execution::request::Request;
+use crate::shard::execution::transaction::Timeline;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{Gathered, Io};
 use crate::shard::links::Links;
@@ -26,9 +31,51 @@ use crate::shard::links::Links;
 /// The client's core passes these steady times on, as the first argument.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::shard) struct TraceOrigin {
-    pub(super) core: u16,
-    pub(super) arrived_us: u64,
-    pub(super) dispatched_us: u64,
+    core: u16,
+    arrived_us: u64,
+    dispatched_us: u64,
+}
+
+impl TraceOrigin {
+    /// The origin of a command that is being dispatched.
+    pub(super) fn now(core: &Core, arrived_ns: u64) -> Self {
+        Self { core: core.number, arrived_us: arrived_ns / 1000, dispatched_us: core.precise_ns() / 1000 }
+    }
+
+    /// The trace of a transaction that has ended with this reply. Each phase lasts until the next begins.
+    pub(super) fn trace_transaction(
+        self,
+        core: &Core,
+        transaction: &Transaction,
+        timeline: &Timeline,
+        reply: Vec<u8>,
+    ) -> Vec<u8> {
+        let coordinator = coordinator_of(core, transaction);
+        let ended_us = core.precise_ns() / 1000;
+        let waits = [
+            ("queue", "behind earlier commands", self.core, self.arrived_us),
+            ("core", "to the coordinator", coordinator, self.dispatched_us),
+        ];
+        let phases = timeline.iter().map(|(phase, at_ns)| (*phase, "transaction", coordinator, at_ns / 1000));
+        let mut spans = Vec::new();
+        let mut end_us = ended_us;
+        for (step, detail, core, start_us) in waits.into_iter().chain(phases).rev() {
+            let start_us = start_us.max(self.arrived_us).min(end_us);
+            spans.push(wait(step, detail, core, start_us, end_us));
+            end_us = start_us;
+        }
+        spans.reverse();
+        let survey = Survey::new(Arc::clone(&core.cluster.view), transaction.protocol, None);
+        let mut out = Vec::new();
+        trace::write(&survey, &Traced { reply, arrived_us: self.arrived_us, ended_us }, &spans, &mut out);
+        out
+    }
+}
+
+/// The span of a wait on a core.
+fn wait(step: &str, detail: &str, core: u16, start_us: u64, end_us: u64) -> Span {
+    let duration_us = Some(end_us.saturating_sub(start_us));
+    Span { operation: Operation::Wait, step: step.to_owned(), detail: detail.to_owned(), core, start_us, duration_us }
 }
 
 /// A trace whose command runs.
@@ -95,25 +142,16 @@ impl RunningTrace {
     fn waits(&self, core: u16, recorded: &[Span], ended_us: u64) -> Vec<Span> {
         let Self { origin, began_us, disk_wait, .. } = *self;
         let mut spans = Vec::new();
-        let mut add = |step: &str, detail: &str, core, start_us: u64, end_us: u64| {
-            spans.push(Span {
-                operation: Operation::Wait,
-                step: step.to_owned(),
-                detail: detail.to_owned(),
-                core,
-                start_us,
-                duration_us: Some(end_us.saturating_sub(start_us)),
-            });
-        };
-        add("queue", "behind earlier commands", origin.core, origin.arrived_us, origin.dispatched_us);
+        spans.push(wait("queue", "behind earlier commands", origin.core, origin.arrived_us, origin.dispatched_us));
         if origin.core != core {
-            add("core", "to the core of the key", core, origin.dispatched_us, began_us);
+            spans.push(wait("core", "to the core of the key", core, origin.dispatched_us, began_us));
         }
         let quorum = recorded.iter().find(|span| matches!(span.operation, Operation::Quorum { .. }));
         let next_us = disk_wait.map(|(_, since_us)| since_us).or(quorum.map(|span| span.start_us));
-        add("run", "admission, key queue and handler", core, began_us, next_us.unwrap_or(ended_us).min(ended_us));
+        let next_us = next_us.unwrap_or(ended_us).min(ended_us);
+        spans.push(wait("run", "admission, key queue and handler", core, began_us, next_us));
         if let Some((detail, since_us)) = disk_wait {
-            add("disk", detail, core, since_us, ended_us);
+            spans.push(wait("disk", detail, core, since_us, ended_us));
         }
         spans
     }

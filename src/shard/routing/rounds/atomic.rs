@@ -11,7 +11,7 @@ use annulus_net::resp::{Protocol, writer};
 
 use super::combine::Combine;
 use super::transaction::{Exec, Plan};
-use super::{Ending, Kind, MultiStepCommands, Next, Step, StepResult, new_keys, trace};
+use super::{Ending, Kind, MultiStepCommands, Next, Step, StepResult, new_keys};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::refusals::OLD_MEMBER;
@@ -186,11 +186,10 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     pub(super) fn begin_atomic(&mut self, purpose: Purpose, mut transaction: Transaction, options: AtomicOptions) {
-        transaction.has_per_key_form = options.may_fall_back;
-        transaction.without_majority = options.without_majority;
-        transaction.is_pipelined = !options.is_exclusive;
+        options.apply_to(&mut transaction);
+        let holds_client = !transaction.is_pipelined;
         transaction.is_traced = matches!(purpose, Purpose::Trace(_));
-        self.begin((Kind::Atomic(purpose), Step::Transaction(Arc::new(transaction))), options.is_exclusive);
+        self.begin((Kind::Atomic(purpose), Step::Transaction(Arc::new(transaction))), holds_client);
     }
 
     /// Submits the transaction of a command. A connection keeps its coordinator while it has one in flight (rule TX16).
@@ -241,7 +240,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut ending = ending_of(&transaction, outcome);
         self.core.count_call(statement.row, &statement.args.arguments(), &ending.reply);
         if let Purpose::Trace(origin) = purpose {
-            ending.reply = trace::of_transaction(self.core, &transaction, origin, &timeline, ending.reply);
+            ending.reply = origin.trace_transaction(self.core, &transaction, &timeline, ending.reply);
         }
         Next::End(ending)
     }
