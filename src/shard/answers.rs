@@ -52,8 +52,8 @@ impl Answers for ReplyRouter<'_> {
         };
         match to {
             ReplyTo::Session { session, slot } => self.clients.answer(core, (session, slot), write),
-            ReplyTo::Core { core: asker, token } => {
-                self.routing.mesh.replies_to(asker).push_reply(token, |out| write(core, out));
+            ReplyTo::Core { core: sender, token } => {
+                self.routing.mesh.replies_to(sender).push_reply(token, |out| write(core, out));
             }
             _ => {
                 let mut reply = Vec::new();
@@ -89,6 +89,7 @@ impl ReplyRouter<'_> {
                 if let Some(job) = core.jobs.take_waiter(gather) {
                     return core.answer_job(job, merged.into_parts());
                 }
+                assert_ne!(merged.to(), ReplyTo::Nobody, "a client, a job or another node waits for every gather");
                 self.answer(core, merged.to(), |_, out| {
                     merged.finish(out);
                     Reply::Ready

@@ -247,7 +247,9 @@ impl Clients {
             }
             if (blocked == Blocked::Window) != (session.blocked == Blocked::Window) {
                 self.publishers.retain(|other| *other != index);
-                self.publishers.extend((blocked == Blocked::Window).then_some(index));
+                if blocked == Blocked::Window {
+                    self.publishers.push(index);
+                }
             }
             let before = std::mem::replace(&mut session.blocked, blocked);
             if blocked == Blocked::Paused {
@@ -318,7 +320,9 @@ impl Clients {
             Blocked::Outstanding | Blocked::SlowReader => {
                 // The reason may change: the awaited reply may be so large that the client is now a slow reader.
                 session.blocked = session.requester.why_blocked();
-                self.ready.extend((session.blocked == Blocked::No).then_some(index));
+                if session.blocked == Blocked::No {
+                    self.ready.push(index);
+                }
             }
             Blocked::No | Blocked::Busy | Blocked::Window | Blocked::Paused | Blocked::Memory => {}
         }
@@ -474,6 +478,9 @@ impl Clients {
             core.untrack_prefixes(session.requester.client.id, &session.requester.client.tracked_prefixes());
             session.input = Vec::new();
             self.count_input(index);
+            let is_listed =
+                self.paused.contains(&index) || self.publishers.contains(&index) || self.lagging.contains(&index);
+            assert!(!is_listed, "a list would find another client at this index");
             self.sessions.remove(index);
             core.counts.set(Metric::ConnectionsOpen, self.sessions.len() as u64);
         }
@@ -579,8 +586,12 @@ impl Clients {
             }
         }
         core.counts.add(Metric::ConnectionsIdleClosed, idle.len() as u64);
-        idle.into_iter().chain(stranded).for_each(|index| self.close_after_replies(index));
-        slow.into_iter().for_each(|index| self.close_slow(core, index));
+        for index in idle.into_iter().chain(stranded) {
+            self.close_after_replies(index);
+        }
+        for index in slow {
+            self.close_slow(core, index);
+        }
     }
 }
 

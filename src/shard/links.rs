@@ -116,12 +116,7 @@ impl Links {
     /// Moves the pending sends, closes and dials into the outbox. With `more_comes` the next iteration follows at once,
     /// and may add to the same sends.
     pub fn flush(&mut self, core: &mut Core, more_comes: bool) {
-        let is_little = || (1..limits::FRAMES_HOLD_BYTES).contains(&self.peers.ready_bytes());
-        let now_ns = (more_comes && is_little()).then(|| core.stopwatch_ns());
-        self.held_since_ns = now_ns.and_then(|now_ns| {
-            let since_ns = self.held_since_ns.unwrap_or(now_ns);
-            (u128::from(now_ns.saturating_sub(since_ns)) < limits::FRAMES_HOLD.as_nanos()).then_some(since_ns)
-        });
+        self.held_since_ns = if more_comes { self.hold_frames(core) } else { None };
         self.has_more = false;
         let outbox = &mut core.outbox;
         while self.held_since_ns.is_none()
@@ -136,6 +131,17 @@ impl Links {
         while let Some(dial) = self.peers.next_dial() {
             outbox.dials.push(dial);
         }
+    }
+
+    /// Since when the frames that are ready have been held; `None` if they are to be sent now.
+    fn hold_frames(&self, core: &Core) -> Option<u64> {
+        if !(1..limits::FRAMES_HOLD_BYTES).contains(&self.peers.ready_bytes()) {
+            return None;
+        }
+        let now_ns = core.stopwatch_ns();
+        let since_ns = self.held_since_ns.unwrap_or(now_ns);
+        let held_ns = u128::from(now_ns.saturating_sub(since_ns));
+        if held_ns < limits::FRAMES_HOLD.as_nanos() { Some(since_ns) } else { None }
     }
 
     /// Whether the next part of a long message can be sent in the next iteration. The core must not sleep then: a send

@@ -25,7 +25,8 @@ impl Listeners {
         let kind = if message.is_sharded { Kind::Shard } else { Kind::Channel };
         let exact = self.clients[kind as usize].get(message.channel).map(|clients| (kind, message.channel, clients));
         // Sharded channels have no patterns.
-        let patterns = (!message.is_sharded).then_some(&self.clients[Kind::Pattern as usize]).into_iter().flatten();
+        let patterns =
+            if message.is_sharded { Default::default() } else { self.clients[Kind::Pattern as usize].iter() };
         let matching = patterns.filter(move |(pattern, _)| glob::matches(pattern, message.channel));
         exact.into_iter().chain(matching.map(|(pattern, clients)| (Kind::Pattern, &**pattern, clients)))
     }

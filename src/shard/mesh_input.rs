@@ -65,18 +65,20 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    fn serve_requests(&mut self, asker: u16, batch: &Batch) {
-        assert_ne!(asker, self.core.number, "a core sends itself nothing through the mesh");
+    fn serve_requests(&mut self, sender: u16, batch: &Batch) {
+        assert_ne!(sender, self.core.number, "a core sends itself nothing through the mesh");
         self.core.unpublished = true;
         self.is_mesh_next = false;
         self.core.start_timing();
         let mut offset = 0;
         loop {
             let mut ahead: SmallVec<[Forwarded<'_>; AHEAD_MAX]> = SmallVec::new();
-            while let (true, Some((request, next))) = (ahead.len() < AHEAD_MAX, batch.request(offset)) {
+            while ahead.len() < AHEAD_MAX
+                && let Some((request, next)) = batch.request(offset)
+            {
                 offset = next;
                 self.core.counts.add(Metric::MeshReceived, 1);
-                let mut forwarded = Forwarded::parse(asker, request);
+                let mut forwarded = Forwarded::parse(sender, request);
                 forwarded.key = forwarded.row.key_argument_in(&forwarded.args).map(|at| {
                     let key = forwarded.args[at];
                     let partition = request.flags.partition();

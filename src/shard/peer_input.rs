@@ -11,6 +11,7 @@ use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
 use super::links::relay::Relayed;
 use super::routing::flow_control;
+use super::routing::mesh::CoreMessage;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Route;
 use crate::node::shared::control_inbox::ToControl;
@@ -105,7 +106,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn flush_relay(&mut self) {
         if self.links.relay.has_outgoing() {
             for (core, message) in self.links.relay.take_outgoing() {
-                self.routing.mesh.send_relayed(core, message);
+                self.routing.mesh.send_envelope(core, CoreMessage::Relayed(message));
             }
         }
     }

@@ -42,12 +42,10 @@ impl<D: Disk> Shard<D> {
     pub(super) fn run_traced(&mut self, request: &Request<'_>, to: ReplyTo) {
         let origin = serde_json::from_slice(request.args[1]).expect("the client's core has written it");
         let args = &request.args[2..];
-        let mut asker = request.asker;
-        // Attributes belong to whole replies.
-        asker.consistency.attributes = false;
         let row = trace::row_of(args).expect("the client's core has found it");
         let key = args[row.key_argument().expect("a traced command has a key")];
-        let command = Request::on_key(row, (request.protocol, asker), self.execution.key(key, request.partition), args);
+        let command =
+            Request::on_key(row, (request.protocol, request.asker), self.execution.key(key, request.partition), args);
         let Some(mut trace) = RunningTrace::begin(&mut self.core, &mut self.links, &command, origin) else {
             return self.fail(to, "BUSY too many traces are running: send it again later");
         };

@@ -41,6 +41,10 @@ impl<T> Slab<T> {
         self.0.iter().map(|(_, value)| value).take(self.len())
     }
 
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+
     /// Values in flight.
     pub fn len(&self) -> usize {
         self.0.len()

@@ -25,6 +25,7 @@ use super::Shard;
 use super::core::tracking_notice::TrackingNotice;
 use super::execution::request::ReplyTo;
 use super::housekeeping::Drain;
+use super::routing::mesh::CoreMessage;
 
 impl<D: Disk> Shard<D> {
     /// Runs after an iteration's reads and writes, and before its output is sent.
@@ -56,7 +57,7 @@ impl<D: Disk> Shard<D> {
             if to == self.core.number {
                 self.on_tracking_notice(notice);
             } else if self.drain == Drain::No || !self.core.node.have_cores_drained() {
-                self.routing.mesh.send_notice(to, notice);
+                self.routing.mesh.send_envelope(to, CoreMessage::Tracking(notice));
             }
         }
     }

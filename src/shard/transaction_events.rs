@@ -36,8 +36,9 @@ impl<D: Disk> Shard<D> {
 
     fn answer_escalated(&mut self, Escalated { to, reply, messages }: &Escalated) {
         let messages: Vec<_> = messages.iter().flat_map(|message| message.arguments()).collect();
-        let (ReplyTo::Core { core, token }, false) = (*to, messages.is_empty()) else {
-            return self.publish_and_reply(&messages, *to, reply);
+        let (core, token) = match *to {
+            ReplyTo::Core { core, token } if !messages.is_empty() => (core, token),
+            _ => return self.publish_and_reply(&messages, *to, reply),
         };
         let mut encoded = Vec::new();
         writer::array_header(&mut encoded, 1 + messages.len());

@@ -37,7 +37,7 @@ impl<D: Disk> Shard<D> {
             let (core, execution, mut router) = self.layers();
             execution.carry_out(core, &mut router);
             for (to, envelope) in self.execution.transactions.drain_outgoing() {
-                self.routing.mesh.send_envelope(to, envelope);
+                self.routing.mesh.send_envelope(to, CoreMessage::Transaction(envelope));
             }
             if !self.execution.transactions.has_due() {
                 return;

@@ -30,7 +30,10 @@ impl<D: Disk> Shard<D> {
         }
         let may_wait = may_wait && !self.core.cluster.view.is_standalone();
         while self.core.cluster.view.number < newest.number {
-            let view = self.next_view.take().filter(|_| may_wait).unwrap_or_else(|| Arc::clone(newest));
+            let view = match self.next_view.take() {
+                Some(view) if may_wait => view,
+                _ => Arc::clone(newest),
+            };
             if may_wait && !self.execution.drain_rounds(&self.core, &*view.routes) {
                 self.next_view = Some(view);
                 return;

@@ -216,7 +216,7 @@ fn run_inline<D: Disk>(parser: &Parser, input: &[u8], dispatch: &mut Dispatch<'_
     let arguments = parser.arguments(input);
     let args: SmallVec<[&[u8]; 8]> = arguments.iter().collect();
     let blocked = run_command(dispatch, &args, Known::default());
-    (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
+    if blocked == Blocked::No { None } else { Some(Ran::Blocked(blocked)) }
 }
 
 /// Discards the received bytes of an oversized command, if there is one. Returns the reason if no other command can run
@@ -284,7 +284,7 @@ fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     } else {
         requester.why_blocked()
     };
-    (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
+    if blocked == Blocked::No { None } else { Some(Ran::Blocked(blocked)) }
 }
 
 /// Replies with a protocol error, and closes the client.

@@ -7,28 +7,24 @@ use std::collections::BTreeMap;
 use annulus_net::ring::ConnectionId;
 
 use super::session::Session;
+use crate::shard::slab::Slab;
 
 /// The clients of one core.
 #[derive(Default)]
 pub struct Sessions {
-    places: Vec<Option<Box<Session>>>,
-    free: Vec<u32>,
+    places: Slab<Box<Session>>,
     by_connection: Vec<Option<u32>>,
     by_id: BTreeMap<u64, u32>,
 }
 
 impl Sessions {
     /// Adds a session, and assigns its index.
-    pub fn add(&mut self, mut session: Session) -> u32 {
+    pub fn add(&mut self, session: Session) -> u32 {
         let connection = session.connection.expect("a new session has a connection");
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            u32::try_from(self.places.len() - 1).expect("sessions are bounded by maxclients")
-        });
-        session.requester.index = index;
-        self.by_id.insert(session.requester.client.id, index);
-        let before = self.places[index as usize].replace(Box::new(session));
-        assert!(before.is_none(), "a free place has no session");
+        let id = session.requester.client.id;
+        let index = self.places.insert(Box::new(session));
+        self.get_mut(index).requester.index = index;
+        self.by_id.insert(id, index);
         let place = connection.index();
         if self.by_connection.len() <= place {
             self.by_connection.resize(place + 1, None);
@@ -53,7 +49,7 @@ impl Sessions {
 
     /// A session.
     pub fn get_mut(&mut self, index: u32) -> &mut Session {
-        self.places[index as usize].as_mut().expect("an index is used only until its session is finished")
+        self.places.get_mut(index)
     }
 
     /// The session of a client, unless it is closing and all its commands have ended. Until then it gets invalidations.
@@ -62,30 +58,29 @@ impl Sessions {
         let session = self.get_mut(index);
         let awaits_replies =
             session.connection.is_some() && !session.closed && session.requester.replies.outstanding() > 0;
-        (!session.is_over() || awaits_replies).then_some(session)
+        if session.is_over() && !awaits_replies { None } else { Some(session) }
     }
 
     /// Frees the index of a finished session.
     pub fn remove(&mut self, index: u32) {
-        let session = self.places[index as usize].take().expect("a session is removed once");
+        let session = self.places.remove(index);
         assert!(session.is_finished(), "a late reply would reach the next client");
         self.by_id.remove(&session.requester.client.id);
-        self.free.push(index);
     }
 
     /// All sessions.
     pub fn iter(&self) -> impl Iterator<Item = &Session> {
-        self.places.iter().flatten().map(|session| &**session)
+        self.places.values().map(|session| &**session)
     }
 
     /// All sessions, by index.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Session)> {
-        self.places.iter_mut().flatten().map(|session| (session.requester.index, &mut **session))
+        self.places.values_mut().map(|session| (session.requester.index, &mut **session))
     }
 
     /// The number of sessions, including closed ones that still wait for replies.
     pub fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.places.len()
     }
 
     /// True without sessions.

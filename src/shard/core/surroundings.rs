@@ -58,13 +58,13 @@ impl Surroundings {
         collections.refuses_streams = lacks(Feature::Streams);
         collections.field_expiry = ExpiryContext {
             has_old_member: lacks(Feature::FieldExpiry),
-            cluster_time_ms: (!self.is_standalone()).then_some(0),
+            cluster_time_ms: if self.is_standalone() { None } else { Some(0) },
         };
     }
 
     pub(in crate::shard) fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
         let is_standalone = view.is_standalone();
-        let coverage = (!is_standalone).then(|| OwnCoverage::of(&view, map, core));
+        let coverage = if is_standalone { None } else { Some(OwnCoverage::of(&view, map, core)) };
         let configured = config.quorums_at(view.wanted);
         let in_force = configured.capped(view.copies);
         let reachable = view.active().filter(|member| member.is_up).count();

@@ -58,10 +58,12 @@ impl Tracer {
 
     /// Begins a recording; `false` if there are too many.
     pub(crate) fn begin(&mut self, trace: u64, hash: u128, now_us: u64) -> bool {
-        let has_room = self.recordings.len() < RECORDINGS_MAX;
+        if self.recordings.len() >= RECORDINGS_MAX {
+            return false;
+        }
         let recording = Recording { trace, hash, core: self.core, began_us: now_us, spans: Vec::new() };
-        self.recordings.extend(has_room.then_some(RefCell::new(recording)));
-        has_room
+        self.recordings.push(RefCell::new(recording));
+        true
     }
 
     /// Begins the recording that a frame of [`encode_begin`] asks for.

@@ -43,8 +43,11 @@ pub(in crate::shard) struct Relay {
 
 /// The local core that has the link from `own` to a core of a node with `remote_cores`.
 fn gateway(map: &CoreMap, own: u16, remote: u16, remote_cores: u16) -> Option<u16> {
+    if remote >= remote_cores {
+        return None;
+    }
     let start = |core: u32| (core * map.partitions()).div_ceil(remote_cores.into());
-    let mut partitions = (remote < remote_cores).then(|| start(remote.into())..start(u32::from(remote) + 1))?;
+    let mut partitions = start(remote.into())..start(u32::from(remote) + 1);
     let first = partitions.next()?;
     let core_of = |partition: u32| u16::try_from(partition).ok().map(|partition| map.core_of(partition));
     Some(own.clamp(core_of(first)?, core_of(partitions.end - 1)?))

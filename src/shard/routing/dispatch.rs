@@ -566,7 +566,8 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             _ => {}
         }
-        let prefixes = (command == Command::ClientTracking).then(|| self.requester.client.tracked_prefixes());
+        let prefixes =
+            if command == Command::ClientTracking { Some(self.requester.client.tracked_prefixes()) } else { None };
         let core = &mut *self.core;
         let Requester { client, replies, connection, .. } = &mut *self.requester;
         let buffers = Buffers { connection: Some(*connection), output_bytes: replies.bytes(), ..Buffers::default() };

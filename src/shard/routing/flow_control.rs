@@ -100,11 +100,12 @@ impl Window {
             (None, true) => waited_us >= RETRY_LOST_US,
             (Some(_), _) => waited_us >= RETRY_UNANSWERED_US,
         };
-        is_due.then(|| {
-            self.probe = Some(self.sent);
-            self.probed_us = now_us;
-            PROBE_TOKEN | self.sent
-        })
+        if !is_due {
+            return None;
+        }
+        self.probe = Some(self.sent);
+        self.probed_us = now_us;
+        Some(PROBE_TOKEN | self.sent)
     }
 
     fn transmit(&mut self, core: &mut Core, links: &mut Links, peer: PeerCore, message: &[u8]) {

@@ -47,6 +47,7 @@ impl LibraryReads {
 
     /// Ends the read in flight, and returns its waiters.
     pub(in crate::shard) fn end(&mut self, core: &mut Core, is_refused: bool) -> Vec<(u32, u32)> {
+        assert!(!self.in_flight.is_empty(), "a read ends once");
         let mut waiters = std::mem::take(&mut self.in_flight);
         if is_refused {
             // The driver is emptying the outbox, which takes no request now.
@@ -104,7 +105,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         if matches!(row.command(), Some(Command::FunctionLoad | Command::FunctionRestore)) {
             let elapsed_ns = self.core.stopwatch_ns().saturating_sub(self.core.iteration_began_ns);
-            return (elapsed_ns > LOAD_WINDOW_NS).then_some(Blocked::Busy);
+            return if elapsed_ns > LOAD_WINDOW_NS { Some(Blocked::Busy) } else { None };
         }
         if self.needs_libraries(row, args) { self.read_libraries(row) } else { None }
     }

@@ -70,12 +70,12 @@ impl Batch {
     pub fn push_request(
         &mut self,
         token: u64,
-        (flags, asker): (RequestFlags, ClientOptions),
+        (flags, options): (RequestFlags, ClientOptions),
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         self.push(token, flags.0, |bytes| {
-            bytes.extend_from_slice(&asker.to_bytes());
-            bytes.extend_from_slice(&asker.tracking.0.to_le_bytes());
+            bytes.extend_from_slice(&options.to_bytes());
+            bytes.extend_from_slice(&options.tracking.0.to_le_bytes());
             write(bytes);
             Reply::Ready
         });
@@ -97,11 +97,11 @@ impl Batch {
     /// The request at `offset`, and where the next one starts.
     pub fn request(&self, offset: usize) -> Option<(Request<'_>, usize)> {
         let (token, flags, message, next) = self.message(offset)?;
-        let (asker, rest) = message.split_first_chunk().expect("a request begins with who asks");
+        let (options, rest) = message.split_first_chunk().expect("a request begins with its client's options");
         let (tag, command) = rest.split_first_chunk().expect("the tracking tag follows");
-        let asker =
-            ClientOptions { tracking: TrackingTag(u16::from_le_bytes(*tag)), ..ClientOptions::from_bytes(asker) };
-        Some((Request { token, flags, asker, command }, next))
+        let tracking = TrackingTag(u16::from_le_bytes(*tag));
+        let options = ClientOptions { tracking, ..ClientOptions::from_bytes(options) };
+        Some((Request { token, flags, asker: options, command }, next))
     }
 
     /// The reply at `offset` with its token, and where the next one starts.
@@ -481,16 +481,9 @@ impl Mesh {
         self.neighbour(core).replies_in.pop().ok()
     }
 
-    pub(in crate::shard) fn send_envelope(&mut self, core: u16, envelope: Envelope) {
-        self.neighbour(core).envelopes.push(CoreMessage::Transaction(envelope));
-    }
-
-    pub(in crate::shard) fn send_notice(&mut self, core: u16, notice: TrackingNotice) {
-        self.neighbour(core).envelopes.push(CoreMessage::Tracking(notice));
-    }
-
-    pub(in crate::shard) fn send_relayed(&mut self, core: u16, message: Relayed) {
-        self.neighbour(core).envelopes.push(CoreMessage::Relayed(message));
+    /// Sends a message on the third queue.
+    pub(in crate::shard) fn send_envelope(&mut self, core: u16, message: CoreMessage) {
+        self.neighbour(core).envelopes.push(message);
     }
 
     pub(in crate::shard) fn next_envelopes(&mut self, core: u16) -> Option<Vec<CoreMessage>> {

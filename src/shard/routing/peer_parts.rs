@@ -178,19 +178,19 @@ impl PeerParts {
 
     /// Sends the reply of a part that another node's core requested.
     pub fn answer(&mut self, core: &Core, links: &mut Links, part: u32, reply: &[u8]) {
-        let asker = self.served.remove(part);
-        if asker.0.node == core.cluster.view.own {
-            return self.windows.on_reply(asker.0, asker.1, reply);
+        let (peer, token) = self.served.remove(part);
+        if peer.node == core.cluster.view.own {
+            return self.windows.on_reply(peer, token, reply);
         }
         let bytes = reply.len();
         let most = limits::REMOTE_REPLY_BYTES_MAX;
         if bytes <= most {
-            return send_reply(core, links, asker, reply);
+            return send_reply(core, links, (peer, token), reply);
         }
         let text = format!(
             "ERR one core's part of the reply has more than {most} bytes, the most that nodes send each other: use SCAN"
         );
-        refuse(core, links, asker, &text);
+        refuse(core, links, (peer, token), &text);
     }
 
     /// Takes the next part in flight to a lost node, and returns its destination and error.
@@ -222,10 +222,10 @@ impl PeerParts {
     }
 }
 
-fn refuse(core: &Core, links: &mut Links, asker: (PeerCore, u64), text: &str) {
+fn refuse(core: &Core, links: &mut Links, request: (PeerCore, u64), text: &str) {
     let mut error = Vec::new();
     writer::error(&mut error, text);
-    send_reply(core, links, asker, &error);
+    send_reply(core, links, request, &error);
 }
 
 fn send_reply(core: &Core, links: &mut Links, (peer, token): (PeerCore, u64), reply: &[u8]) {

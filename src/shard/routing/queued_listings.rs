@@ -78,6 +78,6 @@ impl<D: Disk> Dispatch<'_, D> {
         client.database = database;
         client.reply_mode = reply_mode;
         barriers.awaited = replies.next_slot();
-        (replies.outstanding() > 0).then_some(Blocked::Outstanding)
+        if replies.outstanding() > 0 { Some(Blocked::Outstanding) } else { None }
     }
 }

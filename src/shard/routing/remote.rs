@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Channel::Command    token u64 | flags u32 | RESP command
-//!  Channel::Reply      token u64 | RESP reply                       little-endian; the token is the asker's
+//!  Channel::Reply      token u64 | RESP reply                       little-endian; the token is the sender's
 //! ```
 //!
 //! The flags are [`RequestFlags`]. Their partition field holds the partition of a command on a slot, or the end of a

@@ -52,7 +52,9 @@ impl<D: Disk> Dispatch<'_, D> {
             (Arc::clone(self.core.cluster.coverage().all()), Some(self.core.cluster.view.own))
         };
         let mut scan = BaseScan::new(position, only_node, options.count);
-        scan.only_core = (extent == Extent::Core).then_some(self.core.number);
+        if extent == Extent::Core {
+            scan.only_core = Some(self.core.number);
+        }
         let query = Query { of_type: scan_options::wanted_type(args), ..self.query(options.pattern) };
         let mut first = None;
         if let ScanStep::Ask { from, end, count, .. } = scan.next(&coverage) {

@@ -27,7 +27,8 @@ const JOB: &str = "survey";
 pub(super) fn why_unavailable(view: &ClusterView, node: NodeId) -> Option<&'static str> {
     match view.member(node).filter(|member| member.is_up).and_then(|member| member.announced.as_ref()) {
         _ if node == view.own => None,
-        Some(announced) => (announced.version < survey::SINCE_VERSION).then_some(survey::OLDER),
+        Some(announced) if announced.version < survey::SINCE_VERSION => Some(survey::OLDER),
+        Some(_) => None,
         None => Some(survey::SILENT),
     }
 }

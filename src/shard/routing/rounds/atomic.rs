@@ -219,6 +219,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(cause) = ended.fallback_cause()
             && (is_suspended || self.requester.transactions == 0)
         {
+            let is_refused = matches!(ended.outcome, Outcome::Refused(_));
+            assert!(is_refused || mutated(Mutation::PerKeyAfterDoubt), "its writes would take effect twice");
             self.note_fallback(cause);
             self.requester.alone = Some(Alone::Runs);
             let command = self.routing.rounds.commands.get_mut(number);

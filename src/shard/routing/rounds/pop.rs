@@ -414,7 +414,8 @@ impl<D: Disk> Dispatch<'_, D> {
             (Phase::Resolving(positions), StepResult::Replies(replies)) => {
                 pop.resolve(positions, &replies).err().map(|error| Decision::Reply(error.to_vec()))
             }
-            _ => None,
+            (Phase::Ready, _) => None,
+            _ => unreachable!("only the result of an attempt ends it, so that no popped element is lost"),
         };
         let step = match decision.unwrap_or_else(|| self.try_next_key(&mut pop, follows_unit)) {
             Decision::TryKey(attempt) => {
