@@ -31,12 +31,14 @@ fn nobody_comes_between_the_commands_of_one_key() {
 #[test]
 #[ignore = "slow"]
 fn of_clients_that_want_a_common_key_one_gets_all_and_the_others_none() {
-    let (mut world, clients) = cluster::<3>(2);
-    for round in 0..20 {
-        // Each sets its own key first, and has to take it back.
-        let said = world.race(&clients, |node| format!("MSETNX z{round} {node} a{round}:{node} mine"));
-        assert_eq!(said.iter().filter(|reply| *reply == ":1").count(), 1, "{said:?}");
-        assert_eq!(world.race(&clients, |node| format!("EXISTS a{round}:{node}")), said);
+    for mode in ["auto", "per-key"] {
+        let (mut world, clients) = cluster_with::<3>(2, &[("transactions", mode)]);
+        for round in 0..20 {
+            // In per-key mode each sets its own key first, and has to take it back.
+            let said = world.race(&clients, |node| format!("MSETNX z{round} {node} a{round}:{node} mine"));
+            assert_eq!(said.iter().filter(|reply| *reply == ":1").count(), 1, "{said:?}");
+            assert_eq!(world.race(&clients, |node| format!("EXISTS a{round}:{node}")), said);
+        }
     }
 }
 
