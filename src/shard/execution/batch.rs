@@ -30,7 +30,7 @@ use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
 use super::request::{ReplyBytes, ReplyTo, Request, discard_reply};
-use super::task::{CommitMode, Job, Task};
+use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
 use crate::commands::blocking;
@@ -342,7 +342,7 @@ impl<'a, D: Disk> Batch<'a, D> {
                 return if may_end { Ok(at) } else { Err(NotLoaded) };
             }
             event_bytes += task.events.bytes();
-            if let (Job::Run(_), Some(to)) = (task.job, task.command().map(|command| command.to))
+            if let (TaskKind::Run(_), Some(to)) = (task.kind, task.command().map(|command| command.to))
                 && !core.reservations.try_reserve(to, task.reply.len(), REPLY_COPIES)
             {
                 if at == 0 && round.doubt.is_none() && !task.is_long && matches!(self.change, Change::None) {
@@ -382,12 +382,12 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
-        if matches!(task.job, Job::ExpireFields) {
+        if matches!(task.kind, TaskKind::ExpireFields) {
             task.events = Events::default();
         }
-        match task.job {
-            Job::Run(_) => self.run_command(core, task),
-            Job::Resolve(conflict) => {
+        match task.kind {
+            TaskKind::Run(_) => self.run_command(core, task),
+            TaskKind::Resolve(conflict) => {
                 let exists = self.edit(core.now.unix_ms, |draft| matches!(draft.metadata(), Ok(Some(_))));
                 let object = self.source.object.expect("only replicas report conflicts");
                 if !conflict.is_lost(&object, self.birth.filter(|_| exists)) {
@@ -403,7 +403,7 @@ impl<'a, D: Disk> Batch<'a, D> {
                 core.scripts.slice = slice;
                 result
             }
-            Job::Checkpoint => {
+            TaskKind::Checkpoint => {
                 self.source.load_log_to_drain()?;
                 match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
                     Err(Stop::NotLoaded) => Err(NotLoaded),
@@ -412,10 +412,10 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
             }
             // Only a client's write replaces siblings.
-            Job::ExpireFields if self.source.object.is_some_and(|it| it.is_folded() || it.has_hidden_values()) => {
+            TaskKind::ExpireFields if self.source.object.is_some_and(|it| it.is_folded() || it.has_hidden_values()) => {
                 Ok(())
             }
-            Job::ExpireFields => {
+            TaskKind::ExpireFields => {
                 let passed_ms = core.collections.field_expiry.passed_ms(core.now.unix_ms);
                 let removed = self.edit(core.now.unix_ms, |draft| remove_expired_fields(draft, passed_ms))?;
                 core.counts.add(Metric::FieldsSwept, removed as u64);
@@ -424,8 +424,10 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
                 Ok(())
             }
-            Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) | Job::Rewrite => Ok(()),
-            Job::Lock(_) => unreachable!("the coordinator runs the commands"),
+            TaskKind::Purge | TaskKind::Fold(_) | TaskKind::Fence(..) | TaskKind::Cleanup(_) | TaskKind::Rewrite => {
+                Ok(())
+            }
+            TaskKind::Lock(_) => unreachable!("the coordinator runs the commands"),
         }
     }
 

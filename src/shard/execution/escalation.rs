@@ -19,7 +19,7 @@ use annulus_script::Footprint;
 use super::key_queue::{Position, Waiting};
 use super::paxos::Round;
 use super::request::{Parked, QueueId, Reply, ReplyTo};
-use super::task::{Job, Origin, Task};
+use super::task::{Origin, Task, TaskKind};
 use super::task_queues::TaskQueues;
 use super::{Answers, Execution};
 use crate::commands::data::Version;
@@ -127,7 +127,7 @@ impl<D: Disk> Execution<D> {
 
     /// Ends a released batch, and escalates its first task.
     pub(super) fn escalate(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round) {
-        if round.doubt.is_some() || !matches!(round.tasks[0].job, Job::Run(_)) {
+        if round.doubt.is_some() || !matches!(round.tasks[0].kind, TaskKind::Run(_)) {
             // An earlier run may have taken effect.
             return self.give_up_in_doubt(core, answers, &round);
         }

@@ -5,7 +5,7 @@ use annulus_engine::Disk;
 use annulus_object::Clock;
 
 use super::Execution;
-use super::task::Job;
+use super::task::TaskKind;
 use crate::shard::core::Core;
 
 /// Maximum number of purges in flight per core.
@@ -50,7 +50,7 @@ impl<D: Disk> Execution<D> {
             && self.tasks.purges < PURGES_MAX
             && let Some(key) = self.observers.purge.next_key(core)
         {
-            self.tasks.propose_job(core, key.borrow(), Job::Purge);
+            self.tasks.propose_task(core, key.borrow(), TaskKind::Purge);
         }
     }
 }

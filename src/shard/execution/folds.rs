@@ -17,7 +17,7 @@ use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
 use super::object::{ReadObject, without_evicted, without_flushed};
 use super::protocol_requests::reachable_replicas;
-use super::task::Job;
+use super::task::TaskKind;
 use super::{Execution, Fetched, Reading};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -120,7 +120,7 @@ impl<D: Disk> Execution<D> {
     }
 
     fn propose_fold(&mut self, core: &Core, key: Key<'_>) {
-        self.tasks.propose_job(core, key, Job::Fold(self.horizon_for_folds(core, key.partition)));
+        self.tasks.propose_task(core, key, TaskKind::Fold(self.horizon_for_folds(core, key.partition)));
     }
 
     /// Returns false if the disk takes no further read now. Skipping the key would skip it in every scan.

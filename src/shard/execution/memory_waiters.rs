@@ -11,7 +11,7 @@ use annulus_engine::{Disk, Key};
 
 use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
-use super::task::{CommitMode, Job, Task};
+use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
 use crate::commands::unit;
@@ -163,7 +163,8 @@ impl<D: Disk> Execution<D> {
             core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().asker.client));
         }
         let queue = self.tasks.get(hash);
-        let first = queue.waiting.front().filter(|first| matches!(first.job, Job::Run(_)) && queue.in_doubt.is_none());
+        let first =
+            queue.waiting.front().filter(|first| matches!(first.kind, TaskKind::Run(_)) && queue.in_doubt.is_none());
         let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
         let mode = if core.cluster.is_standalone() { CommitMode::Local } else { first.least_mode };
         let combines =

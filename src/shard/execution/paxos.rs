@@ -59,7 +59,7 @@ use super::protocol_requests::{get_request, read_quorum};
 use super::receipts::receipts_of;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::suspects::may_read_sloppily;
-use super::task::{CommitMode, Job, Origin, Task, take_batch};
+use super::task::{CommitMode, Origin, Task, TaskKind, take_batch};
 use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::CleanupWaiter;
 use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
@@ -181,14 +181,14 @@ impl Round {
 fn only_removes(task: &Task) -> bool {
     let removes = |command: &Parked| unit::only_removes_elements(command.row, &command.arguments());
     matches!(
-        task.job,
-        Job::Run(Access::Delete)
-            | Job::Checkpoint
-            | Job::ExpireFields
-            | Job::Fence(..)
-            | Job::Lock(_)
-            | Job::Cleanup(_)
-            | Job::Rewrite
+        task.kind,
+        TaskKind::Run(Access::Delete)
+            | TaskKind::Checkpoint
+            | TaskKind::ExpireFields
+            | TaskKind::Fence(..)
+            | TaskKind::Lock(_)
+            | TaskKind::Cleanup(_)
+            | TaskKind::Rewrite
     ) || task.is_on_collection && task.command().is_some_and(removes)
 }
 
@@ -325,7 +325,7 @@ impl<D: Disk> Execution<D> {
             }
             return self.tasks.end_batch(hash);
         }
-        let is_bypass = matches!(first.job, Job::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
+        let is_bypass = matches!(first.kind, TaskKind::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
         let mode = match first.least_mode {
             CommitMode::Quorum if has_majority && !is_bypass => CommitMode::Paxos,
             CommitMode::Quorum if queue.majority.is_awaited(core, first.target()) => CommitMode::Paxos,
@@ -358,7 +358,7 @@ impl<D: Disk> Execution<D> {
         let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
-        let is_lock = matches!(round.tasks[0].job, Job::Lock(_));
+        let is_lock = matches!(round.tasks[0].kind, TaskKind::Lock(_));
         let is_sloppy = round.mode == CommitMode::QuorumRead
             && round.tasks.iter().all(|task| task.command().is_some_and(|command| command.with(may_read_sloppily)));
         let options = round_options(core, target).with_if(RequestOptions::IS_LOCK, is_lock);
@@ -419,9 +419,9 @@ impl<D: Disk> Execution<D> {
             }
             round.has_applied = outcome == value::Outcome::Applied;
         }
-        match round.tasks[0].job {
-            Job::Lock(_) => return self.grant_lock(core, answers, round, Some((object, reach)), None),
-            Job::Cleanup(CleanupWaiter::Read(token)) => self.transactions.on_reread_found(token, object.encoded()),
+        match round.tasks[0].kind {
+            TaskKind::Lock(_) => return self.grant_lock(core, answers, round, Some((object, reach)), None),
+            TaskKind::Cleanup(CleanupWaiter::Read(token)) => self.transactions.on_reread_found(token, object.encoded()),
             _ => {}
         }
         self.run_and_commit(core, answers, round, object, reach);
@@ -494,7 +494,8 @@ impl<D: Disk> Execution<D> {
             batch.fullness = batch.fullness.min(doubt.fullness);
         }
         round.fullness = batch.fullness;
-        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint | Job::ExpireFields) && !object.is_folded();
+        batch.source.is_copy =
+            matches!(round.tasks[0].kind, TaskKind::Checkpoint | TaskKind::ExpireFields) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
         Ok(batch.take_write_set(core, round, &object))
     }
@@ -516,14 +517,14 @@ impl<D: Disk> Execution<D> {
     ) {
         if let Some(written) = written {
             self.trees.checkpoint_after(core, &mut round, written.own.dot);
-            if let Job::Rewrite = round.tasks[0].job {
+            if let TaskKind::Rewrite = round.tasks[0].kind {
                 self.tasks.on_preparation_written(round.hash, written.own.dot);
             }
             if round.tells_old_version && round.mode == CommitMode::Paxos {
                 self.observers.watches.on_rewrite(round.hash, written.own.dot);
             }
         }
-        if let Job::Cleanup(waiter) = round.tasks[0].job {
+        if let TaskKind::Cleanup(waiter) = round.tasks[0].kind {
             self.on_key_rewritten(core, round.hash);
             self.transactions.on_cleanup_ended(round.hash, waiter, true);
         } else if written.is_some() && round.mode == CommitMode::Paxos {
@@ -539,7 +540,7 @@ impl<D: Disk> Execution<D> {
             core.notifier.commit(None, std::mem::take(&mut task.events));
             let Some((written, command)) = written.zip(task.command()) else { continue };
             self.note_own_write(core, command.target(), written);
-            if matches!(task.job, Job::Run(_)) && command.carries_context() {
+            if matches!(task.kind, TaskKind::Run(_)) && command.carries_context() {
                 task.reply = written.with_attribute(round.hash, &task.reply);
             }
         }
@@ -564,17 +565,17 @@ impl<D: Disk> Execution<D> {
 impl TaskQueues {
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
     pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, events: Events, conflict: Conflict) {
-        self.push(Task { reply, events, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
+        self.push(Task { reply, events, ..Task::new(Origin::Client(command), TaskKind::Resolve(conflict)) });
     }
 
     /// Queues a round for which no client waits.
-    pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
-        let policy = if matches!(job, Job::Purge | Job::Fold(_)) {
+    pub(super) fn propose_task(&mut self, core: &Core, key: Key<'_>, kind: TaskKind) {
+        let policy = if matches!(kind, TaskKind::Purge | TaskKind::Fold(_)) {
             &Policy::DEFAULT
         } else {
             core.cluster.keyspaces.policy(key.bytes)
         };
-        self.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, job));
+        self.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, kind));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
@@ -586,7 +587,7 @@ impl TaskQueues {
     #[cold]
     fn purge_beside(&mut self, target: Target<'_>) {
         if !mutated(Mutation::ReplacedValueStays) {
-            self.push(Task::internal(target, Job::Purge));
+            self.push(Task::internal(target, TaskKind::Purge));
         }
     }
 

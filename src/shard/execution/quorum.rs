@@ -29,7 +29,7 @@ use super::owned_key::OwnedKey;
 use super::protocol_requests::{get_request, put_request};
 use super::request::{Parked, QueueId, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::suspects::{may_read_sloppily, request_options};
-use super::task::{CommitMode, Job};
+use super::task::{CommitMode, TaskKind};
 use super::tracking::ReadVersion;
 use super::watches::ReadPoint;
 use super::{Answers, Execution};
@@ -327,7 +327,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Round(round) => {
                 let round = *round.expect("it was kept");
                 let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
-                let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].job, Job::Lock(_));
+                let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].kind, TaskKind::Lock(_));
                 if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_standalone() {
                     let read = ReadPoint::new(core, self.engine().eviction_horizon(partition), began_us);
                     self.observers.watches.on_read(core, hash, &object, read);

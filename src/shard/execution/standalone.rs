@@ -20,7 +20,7 @@ use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::owned_key::OwnedKey;
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, discard_reply};
-use super::task::{CommitMode, Job, take_batch};
+use super::task::{CommitMode, TaskKind, take_batch};
 use super::task_queues::BatchState;
 use super::{Answers, Applied, Execution, Fetched, Reading};
 use crate::commands::call::{self};
@@ -379,12 +379,12 @@ impl<D: Disk> Execution<D> {
         fetched: Option<&Fetched>,
     ) {
         assert!(core.cluster.is_standalone(), "a member writes only through its replicas");
-        if matches!(self.tasks.of(hash).waiting[0].job, Job::Lock(_)) && self.operations.is_writing(hash) {
+        if matches!(self.tasks.of(hash).waiting[0].kind, TaskKind::Lock(_)) && self.operations.is_writing(hash) {
             return self.operations.await_writes(hash);
         }
         let mut round =
             Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
-        if let Job::Lock(_) = round.tasks[0].job {
+        if let TaskKind::Lock(_) = round.tasks[0].kind {
             return self.grant_lock(core, answers, round, None, fetched);
         }
         let target = round.tasks[0].target();
@@ -395,7 +395,7 @@ impl<D: Disk> Execution<D> {
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
         batch.source.merges = conflicts == Conflicts::Merge;
         batch.fullness = batch.source.key.engine.fullness();
-        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint);
+        batch.source.is_copy = matches!(round.tasks[0].kind, TaskKind::Checkpoint);
         core.start_timing();
         let ran = batch.run_tasks(core, &mut round, &mut self.tasks, &self.own_writes);
         let committed = ran.and_then(|()| batch.commit(core, &[]));

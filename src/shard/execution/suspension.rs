@@ -7,7 +7,7 @@ use annulus_object::value::tree;
 use super::batch::Missing;
 use super::paxos::Round;
 use super::request::{ReplyTo, Target};
-use super::task::{CommitMode, Job, Task};
+use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
 use super::trees::{FetchAccount, Trees};
 use super::{Answers, Execution, Reading};
@@ -52,7 +52,7 @@ impl<D: Disk> Execution<D> {
             Missing::Fold if round.mode == CommitMode::Paxos => {
                 // A long command lets a round of its own commit the fold.
                 let fold =
-                    Task::internal(Target { asker: ClientOptions::internal(), ..round.target() }, Job::Checkpoint);
+                    Task::internal(Target { asker: ClientOptions::internal(), ..round.target() }, TaskKind::Checkpoint);
                 if self.discard_run(core, answers, &mut round) {
                     round.tasks.push_front(fold);
                     self.tasks.retry(hash, round.tasks);
@@ -111,11 +111,14 @@ impl<D: Disk> Execution<D> {
         } else if is_log_full {
             first.stops.checkpoints += 1;
             first.stops.oldest_patch = open.tree.oldest_patch();
-            checkpoint =
-                Some(Task::internal(Target { asker: ClientOptions::internal(), ..first.target() }, Job::Checkpoint));
+            checkpoint = Some(Task::internal(
+                Target { asker: ClientOptions::internal(), ..first.target() },
+                TaskKind::Checkpoint,
+            ));
         }
-        let client =
-            round.tasks[0].command().filter(|_| matches!(round.tasks[0].job, Job::Run(_)) && round.doubt.is_none());
+        let client = round.tasks[0]
+            .command()
+            .filter(|_| matches!(round.tasks[0].kind, TaskKind::Run(_)) && round.doubt.is_none());
         let account = FetchAccount::Command(client.map_or(ReplyTo::Nobody, |command| command.to));
         self.tasks.restart(round);
         if !is_log_full {
@@ -139,7 +142,7 @@ impl<D: Disk> Execution<D> {
             core.count_call(command.row, &command.arguments(), &error);
             self.finish(core, answers, command.queue(), command.to, &error);
         } else {
-            self.transactions.on_job_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
+            self.transactions.on_task_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
         }
         self.tasks.end_batch(round.hash);
     }

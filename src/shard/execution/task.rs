@@ -1,4 +1,4 @@
-//! A task: a client's command or a job of the node, which waits for a batch of its key.
+//! A task: a client's command or some work of the node, which waits for a batch of its key.
 
 use std::collections::VecDeque;
 
@@ -20,9 +20,9 @@ use crate::limits;
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 
-/// The job of a task. Only the first two have a client.
+/// What a task does. Only the first two have a client.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Job {
+pub(super) enum TaskKind {
     /// Run a client's command.
     Run(Access),
     /// Replace the siblings of a blind write, which has its reply already.
@@ -79,7 +79,7 @@ impl Stops {
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) origin: Origin,
-    pub(super) job: Job,
+    pub(super) kind: TaskKind,
     /// The weakest mode that serves it in a cluster. With `Paxos` it is refused if no majority is reachable.
     pub(super) least_mode: CommitMode,
     /// A standalone node runs it on the engine, which knows neither contexts nor deferred writes.
@@ -104,22 +104,22 @@ pub(super) struct Task {
 
 impl Task {
     #[inline(always)]
-    pub(super) fn new(origin: Origin, job: Job) -> Self {
+    pub(super) fn new(origin: Origin, kind: TaskKind) -> Self {
         let needs_own_round = matches!(
-            job,
-            Job::Fold(_)
-                | Job::Checkpoint
-                | Job::ExpireFields
-                | Job::Fence(..)
-                | Job::Lock(_)
-                | Job::Cleanup(_)
-                | Job::Rewrite
+            kind,
+            TaskKind::Fold(_)
+                | TaskKind::Checkpoint
+                | TaskKind::ExpireFields
+                | TaskKind::Fence(..)
+                | TaskKind::Lock(_)
+                | TaskKind::Cleanup(_)
+                | TaskKind::Rewrite
         );
         Self {
             origin,
-            job,
+            kind,
             least_mode: if needs_own_round { CommitMode::Paxos } else { CommitMode::Quorum },
-            is_local: matches!(job, Job::Checkpoint | Job::ExpireFields | Job::Lock(_)),
+            is_local: matches!(kind, TaskKind::Checkpoint | TaskKind::ExpireFields | TaskKind::Lock(_)),
             is_solo: needs_own_round,
             is_on_collection: false,
             is_long: false,
@@ -136,7 +136,7 @@ impl Task {
     #[inline(always)]
     pub(super) fn of(request: &Request<'_>, least_mode: CommitMode, to: ReplyTo) -> Self {
         let is_local = !request.carries_context();
-        let mut task = Self::new(Origin::Client(Parked::new(request, to)), Job::Run(request.access()));
+        let mut task = Self::new(Origin::Client(Parked::new(request, to)), TaskKind::Run(request.access()));
         task.least_mode = least_mode;
         task.is_local = is_local;
         task.is_solo = !is_local || request.needs_version();
@@ -144,8 +144,8 @@ impl Task {
     }
 
     /// A task without a client.
-    pub(super) fn internal(target: Target<'_>, job: Job) -> Self {
-        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy), job)
+    pub(super) fn internal(target: Target<'_>, kind: TaskKind) -> Self {
+        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy), kind)
     }
 
     #[inline]

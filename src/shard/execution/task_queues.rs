@@ -21,7 +21,7 @@ use super::doubt::Doubt;
 use super::paxos::Round;
 use super::request::Parked;
 use super::standalone::OpenBatch;
-use super::task::{Job, Task};
+use super::task::{Task, TaskKind};
 use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
 
@@ -131,7 +131,7 @@ pub(super) struct TaskQueues {
     pub(super) bytes: usize,
     /// Purges that have not ended.
     pub(super) purges: usize,
-    /// The keys that have a task with [`Job::ExpireFields`].
+    /// The keys that have a task with [`TaskKind::ExpireFields`].
     pub(super) expiring: BTreeSet<u128>,
     /// The shutdown has cut off the clients, so a cluster member begins no further round.
     pub(super) is_closed: bool,
@@ -167,8 +167,8 @@ impl TaskQueues {
     pub(super) fn push(&mut self, task: Task) {
         let hash = task.key_hash();
         self.bytes += task.command().map_or(0, Parked::bytes);
-        self.purges += usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
-        if let Job::ExpireFields = task.job {
+        self.purges += usize::from(matches!(task.kind, TaskKind::Purge | TaskKind::Fold(_)));
+        if let TaskKind::ExpireFields = task.kind {
             self.expiring.insert(hash);
         }
         let queue = match self.keys.entry(hash) {
@@ -204,8 +204,8 @@ impl TaskQueues {
     /// Removes a task from the accounting. Returns its command, if a client waits for it.
     pub(super) fn end_task<'t>(&mut self, task: &'t Task) -> Option<&'t Parked> {
         self.bytes -= task.command().map_or(0, Parked::bytes);
-        self.purges -= usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
-        if let Job::ExpireFields = task.job {
+        self.purges -= usize::from(matches!(task.kind, TaskKind::Purge | TaskKind::Fold(_)));
+        if let TaskKind::ExpireFields = task.kind {
             self.expiring.remove(&task.target().key.hash);
         }
         task.command()

@@ -36,7 +36,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
 
-use super::task::{Job, Task};
+use super::task::{Task, TaskKind};
 use super::{Answers, Execution};
 use crate::commands::failures;
 use crate::commands::transaction::{Ending, Refusal, RefusalKind, Transaction};
@@ -163,10 +163,10 @@ impl Transactions {
     }
 
     /// Reports the failure of a task without a client.
-    pub(super) fn on_job_failed(&mut self, task: &Task, refusal: Refusal) {
-        match task.job {
-            Job::Lock(batch) => self.refuse_lock(batch, &task.target().key, refusal),
-            Job::Cleanup(waiter) => self.on_cleanup_ended(task.target().key.hash, waiter, false),
+    pub(super) fn on_task_failed(&mut self, task: &Task, refusal: Refusal) {
+        match task.kind {
+            TaskKind::Lock(batch) => self.refuse_lock(batch, &task.target().key, refusal),
+            TaskKind::Cleanup(waiter) => self.on_cleanup_ended(task.target().key.hash, waiter, false),
             _ => {}
         }
     }

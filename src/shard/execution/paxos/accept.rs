@@ -24,16 +24,16 @@ use crate::shard::execution::operations::WriteFacts;
 use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of};
 use crate::shard::execution::suspects::request_options;
-use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::{Answers, Execution};
 
 /// Whether a round without a change has to make its key's value the only sibling.
 #[inline]
 fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
-    let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
-    let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
-        || has(|job| matches!(job, Job::Purge)) && !object.is_persistent() && !object.awaits_merge()
-        || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
+    let has = |is_kind: fn(TaskKind) -> bool| round.tasks.iter().any(|task| is_kind(task.kind));
+    let is_cleanup = has(|kind| matches!(kind, TaskKind::Resolve(_)))
+        || has(|kind| matches!(kind, TaskKind::Purge)) && !object.is_persistent() && !object.awaits_merge()
+        || has(|kind| matches!(kind, TaskKind::Fold(_))) && object.has_obsolete_pinned();
     let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
     // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
     if round.mode == CommitMode::Paxos {
@@ -46,7 +46,7 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
 /// Whether a round follows a plain write that a Paxos write in flight or in doubt could still hide (rule S25).
 #[inline]
 fn must_supersede_unread(round: &Round) -> bool {
-    let may_be_hidden = |task: &Task| matches!(task.job, Job::Resolve(conflict) if conflict.may_be_hidden());
+    let may_be_hidden = |task: &Task| matches!(task.kind, TaskKind::Resolve(conflict) if conflict.may_be_hidden());
     round.mode == CommitMode::Paxos
         && round.tasks.iter().any(may_be_hidden)
         && !bugs::SECOND_ROUND_WRITES_NOTHING.is_on()
@@ -64,13 +64,13 @@ fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
 /// Only a write of this round proves that the state which it has seen is committed.
 #[inline]
 fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach) -> bool {
-    let needs_proof = |task: &Task| match task.job {
-        Job::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.needs_no_rewrite()),
+    let needs_proof = |task: &Task| match task.kind {
+        TaskKind::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.needs_no_rewrite()),
         // The engine of a standalone node also stops at a deferred write that has expired.
-        Job::Cleanup(_) => {
+        TaskKind::Cleanup(_) => {
             core.cluster.is_standalone() || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
         }
-        Job::Rewrite => true,
+        TaskKind::Rewrite => true,
         _ => false,
     };
     round.intent.is_some()
@@ -134,7 +134,7 @@ impl<D: Disk> Batch<'_, D> {
             && let Change::Set { value: new, .. } = &mut self.change
         {
             round.checkpoint = root.checkpoint.map(|checkpoint| Box::new((*checkpoint, value_dot)));
-            let is_image = matches!(round.tasks[0].job, Job::Lock(_));
+            let is_image = matches!(round.tasks[0].kind, TaskKind::Lock(_));
             if round.checkpoint.is_some() || !is_image && round.precedes_checkpoint(object) {
                 value::set_stable(&mut root.stored);
             }
@@ -159,7 +159,7 @@ impl<D: Disk> Execution<D> {
         {
             self.add_versions(core, round, object, write_set, edits);
         }
-        if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].job, Job::Lock(_)) {
+        if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
             copy_for_receipt(write_set, object);
         }
         let target = round.tasks[0].target();
@@ -194,18 +194,18 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
         WriteSet { change, value_dot, .. }: WriteSet,
     ) {
-        round.fence = match round.tasks[0].job {
+        round.fence = match round.tasks[0].kind {
             // Its write would replace the values of DYN.PUT, so the pages stay until a client has merged those (rule S22).
-            Job::Fence(..) if object.awaits_merge() => None,
-            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
+            TaskKind::Fence(..) if object.awaits_merge() => None,
+            TaskKind::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
             _ => None,
         };
         let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
         let changed = write_for(round.target(), object, &change, value_dot);
         let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
-        let collected = match round.tasks[0].job {
-            Job::Fold(horizon) => collected(object, horizon, self.engine().clock()),
+        let collected = match round.tasks[0].kind {
+            TaskKind::Fold(horizon) => collected(object, horizon, self.engine().clock()),
             _ => None,
         };
         let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
@@ -220,7 +220,7 @@ impl<D: Disk> Execution<D> {
                 self.release(core, &round);
                 return self.on_committed(core, answers, round, None);
             }
-            None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
+            None if round.intent.is_some() || matches!(round.tasks[0].kind, TaskKind::Cleanup(_)) => {
                 object.rewrite_of_image()
             }
             None if keeps_siblings(core, object) && object.has_room_for_copy() => object.rewrite_keeping_siblings(),
@@ -228,8 +228,8 @@ impl<D: Disk> Execution<D> {
         };
         round.spared = sparing.is_some().then(|| Box::new(object.context()));
         // Under last-writer-wins the fence of an absent key must not count as a new delete.
-        let write = match round.tasks[0].job {
-            Job::Fence(_, tree) if object.latest().is_none() => {
+        let write = match round.tasks[0].kind {
+            TaskKind::Fence(_, tree) if object.latest().is_none() => {
                 Write { value_dot: Some(Dot::new(tree.birth(), Actor::CLAIMS)), ..write }
             }
             _ => write,
@@ -244,7 +244,7 @@ impl<D: Disk> Execution<D> {
             None if round.mode == CommitMode::Paxos => object.context_after_prepare(core),
             None => object.context_to_replace(),
         };
-        if must_fence || matches!(round.tasks[0].job, Job::Rewrite) {
+        if must_fence || matches!(round.tasks[0].kind, TaskKind::Rewrite) {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
             let past = history_clock(self.engine(), core, target.key.partition, object);
             context.insert(Dot::new(past.next(), Actor::CLAIMS));

@@ -17,7 +17,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
 use crate::shard::execution::doubt::Doubt;
-use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::transaction::refusal_of;
 use crate::shard::execution::{Answers, Execution};
@@ -27,7 +27,7 @@ const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as
 /// Whether a cart's writes are deferred because their prepare has failed, although a majority seems to be available.
 fn defers_after_failed_prepare(core: &Core, majority: Majority, round: &Round) -> bool {
     let target = round.target();
-    let is_deferrable = |task: &Task| task.least_mode == CommitMode::Quorum && matches!(task.job, Job::Run(_));
+    let is_deferrable = |task: &Task| task.least_mode == CommitMode::Quorum && matches!(task.kind, TaskKind::Run(_));
     round.mode == CommitMode::Paxos
         && matches!(round.sent, Sent::NoChange)
         && target.policy.conflicts == Conflicts::Merge
@@ -66,11 +66,11 @@ impl<D: Disk> Execution<D> {
         let only_replaces_intent = round.intent.is_some()
             && matches!(round.sent, Sent::NoChange)
             && !mutated(Mutation::IntentReplacementNotRepeated);
-        let only_follows_sets =
-            matches!(round.sent, Sent::NoChange) && round.tasks.iter().all(|task| matches!(task.job, Job::Resolve(_)));
+        let only_follows_sets = matches!(round.sent, Sent::NoChange)
+            && round.tasks.iter().all(|task| matches!(task.kind, TaskKind::Resolve(_)));
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
             || failure == Failure::InDoubt
-                && (only_replaces_intent || only_follows_sets || matches!(first.job, Job::Cleanup(_)));
+                && (only_replaces_intent || only_follows_sets || matches!(first.kind, TaskKind::Cleanup(_)));
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }
@@ -97,7 +97,7 @@ impl<D: Disk> Execution<D> {
             .into_iter()
             .partition(|task| round.mode == CommitMode::Paxos && task.least_mode == CommitMode::QuorumRead);
         self.tasks.put_back(hash, reads);
-        let first_delete = failed.iter().position(|task| matches!(task.job, Job::Run(Access::Delete)));
+        let first_delete = failed.iter().position(|task| matches!(task.kind, TaskKind::Run(Access::Delete)));
         if let (Failure::NoReplicas, Some(place @ 1..)) = (failure, first_delete) {
             // A delete may succeed where the commands before it have failed: on full disks, or without a majority.
             self.tasks.put_back(hash, failed.split_off(place));
@@ -153,18 +153,18 @@ impl<D: Disk> Execution<D> {
 
     pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
         let Some(command) = self.tasks.end_task(task) else {
-            return self.transactions.on_job_failed(task, refusal_of(failure));
+            return self.transactions.on_task_failed(task, refusal_of(failure));
         };
         let id = command.queue();
         let to = command.to;
-        let is_read =
-            matches!(task.job, Job::Run(Access::Read)) || unit::only_reads_stream(command.row, &command.arguments());
-        match (task.job, failure) {
-            (Job::Resolve(conflict), _) if conflict.is_harmless() => {
+        let is_read = matches!(task.kind, TaskKind::Run(Access::Read))
+            || unit::only_reads_stream(command.row, &command.arguments());
+        match (task.kind, failure) {
+            (TaskKind::Resolve(conflict), _) if conflict.is_harmless() => {
                 core.notifier.commit(None, task.events.clone());
                 self.finish(core, answers, id, to, &task.reply);
             }
-            (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
+            (TaskKind::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
             (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
             _ => self.fail(core, answers, id, to, failure),
         }

@@ -20,7 +20,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::deferred::{has_versions, is_cart};
 use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::protocol_requests::quorum;
-use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::{Answers, Execution};
 
 /// The write of a larger command would not fit a conditional accept, so the command would run twice.
@@ -31,7 +31,7 @@ const COMMAND_BYTES_MAX: usize = 15 << 10;
 pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
     let is_plain = |task: &Task| {
         let is_short = task.command().is_some_and(|command| command.bytes() < COMMAND_BYTES_MAX);
-        matches!(task.job, Job::Run(_)) && is_short && !task.is_solo && !task.is_long
+        matches!(task.kind, TaskKind::Run(_)) && is_short && !task.is_solo && !task.is_long
     };
     let Some(first) = tasks[0].command() else { return false };
     tasks.iter().all(is_plain) && !is_cart(core, &first.policy) && !core.cluster.serves_cut_off(&first.policy)

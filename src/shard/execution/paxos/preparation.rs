@@ -21,7 +21,7 @@ use crate::commands::data::{Version, version_of};
 use crate::commands::draft::Change;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::{Answers, Execution};
 
@@ -129,7 +129,7 @@ impl<D: Disk> Execution<D> {
             self.fail_task(core, answers, &round.tasks[0], Failure::Busy);
             return self.tasks.end_batch(round.hash);
         }
-        let task = Task::internal(round.target(), Job::Rewrite);
+        let task = Task::internal(round.target(), TaskKind::Rewrite);
         let rewrite = Round {
             prepare: round.prepare,
             intent: round.intent,

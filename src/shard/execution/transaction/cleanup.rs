@@ -24,7 +24,7 @@ use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task::{Task, TaskKind};
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::trees::{PendingCheckpoint, majority_quorum};
 
@@ -125,7 +125,10 @@ impl Cleanups {
         let majority = majority_quorum(core, key.partition).w;
         asker.consistency.set(Count::R, majority);
         asker.consistency.set(Count::W, majority);
-        Task::internal(Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) }, Job::Cleanup(waiter))
+        Task::internal(
+            Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) },
+            TaskKind::Cleanup(waiter),
+        )
     }
 
     pub(super) fn await_keys(

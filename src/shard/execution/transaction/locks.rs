@@ -33,7 +33,7 @@ use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::{OwnedKey, locate};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::task::{CommitMode, Job, Task};
+use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::tracking::ReadVersion;
 use crate::shard::execution::trees::{FetchAccount, TreeSource, paging};
@@ -275,7 +275,7 @@ impl<D: Disk> Lender<'_, D> {
         let version = observers.tracking.on_locked(&mut source, self.has_tracking_clients);
         let grant = Grant { version, ..Grant::of(&mut source, policy, fullness, self.now_ms).ok()? };
         let task =
-            Task::internal(Target { key: *key, asker: ClientOptions::internal(), policy }, Job::Lock(self.batch));
+            Task::internal(Target { key: *key, asker: ClientOptions::internal(), policy }, TaskKind::Lock(self.batch));
         let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
         transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
@@ -312,7 +312,7 @@ impl<D: Disk> Execution<D> {
             // The coordinator finds the shortage in the account, and runs no command on this refusal.
             return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::Busy));
         }
-        self.tasks.push(Task::internal(target, Job::Lock(batch)));
+        self.tasks.push(Task::internal(target, TaskKind::Lock(batch)));
         let batches = &mut self.transactions.locks.keys.entry(key.hash).or_default().batches;
         batches.push(batch);
         if batches.len() > 1 || self.tasks.of(key.hash).contention == Some(Contention::Blocked) {
@@ -343,14 +343,14 @@ impl<D: Disk> Execution<D> {
         prepared: Option<(ReadObject<'_>, Reach)>,
         fetched: Option<&Fetched>,
     ) {
-        let Job::Lock(batch) = round.tasks[0].job else { unreachable!("the round is a lock") };
+        let TaskKind::Lock(batch) = round.tasks[0].kind else { unreachable!("the round is a lock") };
         let hash = round.hash;
         let object = prepared.map(|(object, _)| object);
         let grant = match self.copy_key(core, &round, object, fetched) {
             Ok(Ok(grant)) => grant,
             Ok(Err(refusal)) => {
                 self.release(core, &round);
-                self.transactions.on_job_failed(&round.tasks[0], refusal);
+                self.transactions.on_task_failed(&round.tasks[0], refusal);
                 return self.tasks.end_batch(hash);
             }
             Err(missing) => return self.postpone_lock(core, answers, round, missing),

@@ -26,7 +26,7 @@ use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::task::Job;
+use crate::shard::execution::task::TaskKind;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
 pub(super) use running::{CheckpointId, RENEWAL_US};
 use running::{Plan, Running};
@@ -344,7 +344,7 @@ impl<D: Disk> Execution<D> {
             idle_us < KEPT_US || state.delay_us.is_some()
         });
         for owner in idle {
-            self.tasks.propose_job(core, owner.borrow(), Job::Checkpoint);
+            self.tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint);
         }
         self.renew_anchors(core);
     }

@@ -35,7 +35,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::protocol_requests::reachable_replicas;
-use crate::shard::execution::task::Job;
+use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::{Execution, Fetched, Reading};
 
 /// The least time between two visits of an anchor.
@@ -319,7 +319,7 @@ impl<D: Disk> Execution<D> {
             if sweep.has_expired_fields(core) && !self.tasks.expiring.contains(&sweep.owner.hash) {
                 let owner = sweep.owner.clone();
                 sweeper.revisits.insert(id);
-                self.tasks.propose_job(core, owner.borrow(), Job::ExpireFields);
+                self.tasks.propose_task(core, owner.borrow(), TaskKind::ExpireFields);
             }
             return;
         }
@@ -335,7 +335,7 @@ impl<D: Disk> Execution<D> {
         } else if mutated(Mutation::SweepWithoutFence) {
             self.trees.on_fenced(core, id);
         } else {
-            self.tasks.propose_job(core, owner.borrow(), Job::Fence(id, tree));
+            self.tasks.propose_task(core, owner.borrow(), TaskKind::Fence(id, tree));
         }
     }
 
