@@ -557,6 +557,7 @@ impl<D: Disk> Shard<D> {
             self.routing.rounds.next_deadline_us(),
             write_due_us,
             self.core.jobs.next_due_us(),
+            self.execution.jobs_due_us(),
             self.core.interception.deadline_us(self.core.now_us()),
         ];
         deadlines.into_iter().flatten().map(until).fold(self.sleep_until_housekeeping(), Duration::min)
@@ -587,12 +588,7 @@ impl<D: Disk> Shard<D> {
         }
         let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
         let is_joining = self.core.cluster.is_standalone() && self.execution.local.is_closing;
-        if is_waiting
-            || is_joining
-            || self.execution.awaits_cut()
-            || self.drain != Drain::No
-            || !self.execution.is_idle()
-        {
+        if is_waiting || is_joining || self.drain != Drain::No || !self.execution.is_idle() {
             return self.execution.replication.sleep_at_most(&self.core, limits::TICK / 4);
         }
         if !self.core.cluster.is_standalone() || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }

@@ -25,6 +25,7 @@ mod flushall;
 mod folds;
 mod growth;
 mod inspection;
+mod jobs;
 mod key_queue;
 mod long_command;
 mod memory_waiters;
@@ -40,12 +41,15 @@ mod purge;
 mod quorum;
 mod range;
 mod read_your_writes;
+mod readings;
 mod receipts;
 mod removals;
+mod replicas;
 pub mod replication;
 pub mod request;
 pub mod scan;
 mod snapshot;
+mod snapshot_inbox;
 pub(crate) mod standalone;
 mod stored_intents;
 mod suspects;
@@ -69,7 +73,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine as engine;
-use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadPlan};
+use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need};
 use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
@@ -85,14 +89,17 @@ use admission::Iterations;
 use cart_cache::CartCache;
 use escalation::Escalations;
 use folds::Folds;
+use jobs::ExecutionJobs;
 use key_queue::KeyQueues;
 use operations::Operations;
 use own_writes::OwnWrites;
 use proposer_ids::ProposerIds;
 use purge::{FlushPause, Purge};
+use readings::{Reading, Readings};
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
+use snapshot_inbox::SnapshotInbox;
 use standalone::LocalBatches;
 use task_queues::TaskQueues;
 use trees::Trees;
@@ -138,26 +145,6 @@ pub trait Answers {
             Reply::Ready
         });
     }
-}
-
-/// A command that waits for a record.
-pub(super) enum Reading {
-    /// To be run again with the record.
-    Command(Parked),
-    /// The tasks of the key with this hash.
-    Batch(u128),
-    /// One of the records of a scan.
-    Scan { scan: u32, place: usize },
-    /// The sweeper reads an anchor.
-    Anchor(engine::AnchorId),
-    /// The verification of this number reads an anchor.
-    Verification(u64),
-    /// The scan for folds reads a pinned key.
-    Pinned,
-    /// DYN.ADMIN KEY.
-    Inspection(inspection::Inspection),
-    /// The name of a key that has expired.
-    Removal(engine::Removal),
 }
 
 /// The parts of a core that follow its writes.
@@ -234,11 +221,11 @@ pub struct Execution<D: Disk> {
     proposer_ids: ProposerIds,
     removals: removals::RemovalChecks,
     pub(super) commits: CommitWaiters,
-    pub(super) readings: Slab<Reading>,
+    pub(super) readings: Readings,
     pub(super) memory_waiters: Slab<memory_waiters::MemoryWaiter>,
     pub(super) scans: Scans,
-    /// This core's part of the snapshot in progress.
-    snapshot: Option<snapshot::Part>,
+    jobs: ExecutionJobs<D>,
+    snapshot: SnapshotInbox,
     /// Commands that stalled on full engine buffers or the protocol's in-flight limit, in order.
     pub(super) stalled: VecDeque<Parked>,
     /// Since when only repair writes have been waiting for the log.
@@ -256,7 +243,7 @@ impl<D: Disk> Execution<D> {
         let start = life.start(&core.node, engine.value_bytes_max());
         let mut trees = Trees::new(core, life.session);
         if core.node.refilling.is_under_way() && engine.anchor_count() > 0 {
-            trees.audit_all();
+            trees.audits.request_all();
         }
         Self {
             store: ReplicaStore::new(engine, durability),
@@ -276,10 +263,11 @@ impl<D: Disk> Execution<D> {
             removals: removals::RemovalChecks::default(),
             worker: Worker::new(),
             commits: CommitWaiters::default(),
-            readings: Slab::default(),
+            readings: Readings::default(),
             memory_waiters: Slab::default(),
             scans: Scans::default(),
-            snapshot: None,
+            jobs: ExecutionJobs::new(),
+            snapshot: SnapshotInbox::default(),
             stalled: VecDeque::new(),
             repairs_since_us: None,
             iterations: Iterations::default(),
@@ -431,34 +419,13 @@ impl<D: Disk> Execution<D> {
         self.operations.has_room_for(requests) && self.replication.has_room()
     }
 
-    /// Starts a disk read. Returns false if too many are in flight.
-    fn start_read(&mut self, plan: &ReadPlan, reading: Reading) -> bool {
-        // A command has reserved the memory for its record.
-        if !matches!(reading, Reading::Command(_) | Reading::Inspection(_)) && !self.engine().has_memory_to_read(plan) {
-            return false;
-        }
-        let number = self.readings.insert(reading);
-        let has_started = self.store.engine_mut().start_read(plan, u64::from(number));
-        if !has_started {
-            self.readings.remove(number);
-        }
-        has_started
-    }
-
     /// Handles a record that was read from disk.
     fn on_read(&mut self, core: &mut Core, answers: &mut impl Answers, token: u64, result: &Fetched) {
-        let reading = u32::try_from(token).expect("tokens are numbers of readings");
-        match self.readings.remove(reading) {
+        match self.readings.end(token) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
             Reading::Removal(removal) => self.removals.on_name_read(core, removal, result),
             Reading::Pinned => self.on_pinned_read(core, result),
-            Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
-            Reading::Verification(id) => self.on_verified_anchor(core, id, result),
-            Reading::Inspection(inspection) => {
-                answers.answer(core, inspection.to, |core, out| {
-                    self.continue_inspection(core, inspection, Some(result), out)
-                });
-            }
+            Reading::Job(job) | Reading::Inspection(job) => job.send(result.clone()),
             Reading::Batch(hash) => self.continue_loading(core, answers, hash, Some(result)),
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
@@ -551,8 +518,7 @@ impl<D: Disk> Execution<D> {
             core.collections.field_expiry.cluster_time_ms = self.replication.shard().cluster_time_ms(now).or(Some(0));
         }
         self.tick_trees(core);
-        self.tick_snapshot(core, answers);
-        self.tick_verifier(core, answers);
+        self.run_jobs(core, answers);
         self.take_ended(core, answers);
     }
 
@@ -600,7 +566,7 @@ impl<D: Disk> Execution<D> {
                 }
             }
             engine::Event::Read { token, result } => self.on_read(core, answers, token, &result),
-            engine::Event::Snapshot(result) => self.end_snapshot(core, result.map_err(|error| error.to_string())),
+            engine::Event::Snapshot(result) => self.snapshot.on_end(result.map_err(|error| error.to_string())),
             engine::Event::NeedIncarnation
             | engine::Event::ReadOnly
             | engine::Event::Records { .. }

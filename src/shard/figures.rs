@@ -97,7 +97,7 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     let condition = CoreCondition {
         refuses_writes: !engine.takes_new_keys(),
         is_damaged: statistics.partitions_damaged > 0,
-        trees: execution.trees.health(),
+        trees: execution.trees.audits.health(),
         hints_for: engine.hint_targets().filter_map(|(target, _)| NodeId::checked(target)).collect(),
         on_probation,
         is_saturated: core.is_saturated,

@@ -12,6 +12,7 @@
 //! Invariant: a command's job sends its first requests before the client's next command runs. After that, jobs run in the
 //! order in which they became ready, so a seed of the simulator replays them exactly.
 
+mod concurrent;
 pub(super) mod io;
 mod scheduler;
 
@@ -20,8 +21,9 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 
 use super::execution::request::ReplyTo;
+pub(super) use concurrent::Concurrent;
 use io::{Call, CoreView, ErrorReply, Gathered, Io};
-pub(super) use scheduler::{JobId, Sender};
+pub(super) use scheduler::{JobId, Receiver, Sender};
 
 /// The reply of a job that answers a client.
 pub(super) type JobResult = Result<Vec<u8>, ErrorReply>;

@@ -7,7 +7,7 @@ use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::paxos::acceptor::{are_enough, promises_needed};
 use annulus_cluster::placement::route::Routes;
 
-use super::protocol_requests::{reachable_replicas, read_quorum};
+use super::protocol_requests::read_quorum;
 use super::request::Target;
 use super::suspects::request_options;
 use crate::node::view::cluster_view::ClusterView;
@@ -55,7 +55,7 @@ pub(super) fn must_wait_for_acceptors(core: &Core, target: Target<'_>) -> bool {
     let partition = target.key.partition;
     let quorum = read_quorum(core, target);
     let nodes = view.members.iter().filter(|member| member.is_up).count();
-    let lacks_nodes = nodes < quorum.w.into() || reachable_replicas(core, partition).count() < quorum.pw.into();
+    let lacks_nodes = nodes < quorum.w.into() || core.cluster.reachable_replicas(partition).count() < quorum.pw.into();
     lacks_nodes && view.routes.supports(Feature::Paxos) && are_enough(&*view.routes, view.own, partition, quorum.n)
 }
 

@@ -50,7 +50,7 @@ impl<D: Disk> Execution<D> {
             && self.tasks.purges < PURGES_MAX
             && let Some(key) = self.observers.purge.next_key(core)
         {
-            self.tasks.propose_task(core, key.borrow(), TaskKind::Purge);
+            self.tasks.propose_task(core, key.borrow(), TaskKind::Purge, None);
         }
     }
 }

@@ -8,17 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::paxos::acceptor::are_enough;
 use annulus_engine::{Disk, Key, PinnedKey, ScanEntry};
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::transaction::{CommitRecord, Intent};
 use annulus_object::value::{self, or_map};
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
-use super::object::{ReadObject, without_evicted, without_flushed};
-use super::protocol_requests::reachable_replicas;
+use super::object::{ReadObject, without_removed};
+use super::readings::Reading;
 use super::task::TaskKind;
-use super::{Execution, Fetched, Reading};
+use super::{Execution, Fetched};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -40,6 +39,11 @@ pub(super) struct Folds {
 }
 
 impl Folds {
+    /// Whether the scan has examined the pinned keys from before this core's start.
+    pub(super) fn has_scanned(&self) -> bool {
+        self.next_scan_us > 0 && self.reads == 0
+    }
+
     /// Observes an object that this core stores as a replica.
     #[inline]
     pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
@@ -53,11 +57,6 @@ impl Folds {
             self.noted.insert(key.hash, (key.partition, key.bytes.into()));
         }
     }
-}
-
-pub(super) fn has_majority(core: &Core, partition: u16) -> bool {
-    let view = &core.cluster.view;
-    are_enough(&*view.routes, view.own, partition, u8::try_from(view.copies).expect("replicas are few"))
 }
 
 /// The value that a background round writes to age its key's metadata, if that is due at a GC horizon. `clock` is the
@@ -84,7 +83,7 @@ impl<D: Disk> Execution<D> {
         }
         let folds = &mut self.observers.folds;
         let room = IN_FLIGHT_MAX.saturating_sub(self.tasks.purges + folds.reads);
-        let due = folds.noted.extract_if(.., |_, (partition, _)| has_majority(core, *partition));
+        let due = folds.noted.extract_if(.., |_, (partition, _)| core.cluster.has_acceptors(*partition));
         let due: Vec<_> = due.take(room).collect();
         for (hash, (partition, name)) in &due {
             self.propose_fold(core, Key { bytes: name, partition: *partition, hash: *hash });
@@ -98,7 +97,7 @@ impl<D: Disk> Execution<D> {
             match next {
                 None => folds.next_scan_us = core.now_us() + SCAN_PAUSE_US,
                 // The first scan also looks for the intents from before a restart.
-                Some(key) if folds.next_scan_us == 0 || has_majority(core, key.partition()) => {
+                Some(key) if folds.next_scan_us == 0 || core.cluster.has_acceptors(key.partition()) => {
                     if !self.read_pinned(core, key) {
                         return;
                     }
@@ -109,18 +108,13 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Whether the scan has examined the pinned keys from before this core's start.
-    pub(super) fn has_scanned_pinned(&self) -> bool {
-        self.observers.folds.next_scan_us > 0 && self.observers.folds.reads == 0
-    }
-
     /// No deferred write can still reach a standalone node.
     fn horizon_for_folds(&self, core: &Core, partition: u16) -> Clock {
         if core.cluster.is_standalone() { Clock::MAX } else { self.engine().floor(partition) }
     }
 
     fn propose_fold(&mut self, core: &Core, key: Key<'_>) {
-        self.tasks.propose_task(core, key, TaskKind::Fold(self.horizon_for_folds(core, key.partition)));
+        self.tasks.propose_task(core, key, TaskKind::Fold(self.horizon_for_folds(core, key.partition)), None);
     }
 
     /// Returns false if the disk takes no further read now. Skipping the key would skip it in every scan.
@@ -128,7 +122,9 @@ impl<D: Disk> Execution<D> {
         match self.store.engine_mut().pinned_record(key) {
             None => {}
             Some(ScanEntry::InMemory(record)) => self.examine_pinned(core, &Ok(record)),
-            Some(ScanEntry::OnDisk(plan)) if self.start_read(&plan, Reading::Pinned) => self.observers.folds.reads += 1,
+            Some(ScanEntry::OnDisk(plan)) if self.readings.start(self.store.engine_mut(), &plan, Reading::Pinned) => {
+                self.observers.folds.reads += 1
+            }
             Some(ScanEntry::OnDisk(_)) => return mutated(Mutation::PinnedScanSkipsKeys),
         }
         true
@@ -145,16 +141,15 @@ impl<D: Disk> Execution<D> {
         let mut bytes = vec![];
         encode_object(&record.context(), record.siblings(), &mut bytes);
         self.observers.intents.on_store(&key, &bytes);
-        if !has_majority(core, key.partition) {
+        if !core.cluster.has_acceptors(key.partition) {
             return;
         }
         if Intent::is_in(&bytes) {
             return self.transactions.sweep_intent(&key);
         }
-        let bytes = without_evicted(&bytes, self.engine().eviction_horizon(key.partition));
-        let bytes = without_flushed(&bytes, core.cluster.view.dead);
+        let bytes = without_removed(core, self.engine(), key.partition, &bytes);
         let object = ReadObject::new(&bytes, core.now.unix_ms);
-        let is_first = reachable_replicas(core, key.partition).next() == Some(core.cluster.view.own);
+        let is_first = core.cluster.reachable_replicas(key.partition).next() == Some(core.cluster.view.own);
         if let Some(record) = object.shown().and_then(|shown| CommitRecord::decode(shown.value?))
             && is_first
         {

@@ -4,76 +4,74 @@
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::{Disk, ObjectFound, ReadError};
-use annulus_net::resp::writer;
-use annulus_object::{Database, ObjectView};
+use annulus_object::ObjectView;
 
+use super::Execution;
+use super::jobs::ExecutionIo;
+use super::owned_key::{OwnedKey, owned_key};
+use super::readings::Reading;
 use super::request::{Reply, ReplyTo};
-use super::{Execution, Fetched, Reading};
 use crate::commands::survey::Report;
 use crate::commands::survey::key::StoredObject;
-use crate::node::slot;
 use crate::shard::core::Core;
-
-pub(in crate::shard) struct Inspection {
-    pub(super) to: ReplyTo,
-    name: Vec<u8>,
-    partition: u16,
-    /// The targets of the hints that are still to be read, and `None` for this node's own copy.
-    unread: Vec<Option<u64>>,
-    objects: Vec<StoredObject>,
-}
-
-fn fail(out: &mut Vec<u8>, text: &str) -> Reply {
-    writer::error(out, text);
-    Reply::Ready
-}
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::ErrorReply;
 
 impl<D: Disk> Execution<D> {
     /// Reports on the key with this stored name, which may come from another node.
-    pub(in crate::shard) fn inspect(&mut self, core: &Core, name: &[u8], to: ReplyTo, out: &mut Vec<u8>) -> Reply {
-        let partition = slot::partition(slot::of_key(Database::split(name).1), core.map.partitions());
-        if core.map.core_of(partition) != core.number || name.len() > u16::MAX.into() {
-            return fail(out, "ERR this core does not have the key's partition");
-        }
-        let mut unread = vec![None];
-        self.engine().hinted_for(&self.key(name, partition), |target| unread.push(Some(target)));
-        let inspection = Inspection { to, name: name.to_vec(), partition, unread, objects: Vec::new() };
-        self.continue_inspection(core, inspection, None, out)
+    pub(in crate::shard) fn inspect(&mut self, core: &Core, name: &[u8], to: ReplyTo) -> Reply {
+        let key = owned_key(core, name);
+        self.jobs.spawn_command("inspection", to, async move |io| inspect(io, key).await);
+        Reply::Later
     }
+}
 
-    /// Reads objects until one is on disk. `fetched` is the record that the last call had to wait for.
-    pub(super) fn continue_inspection(
-        &mut self,
-        core: &Core,
-        mut inspection: Inspection,
-        fetched: Option<&Fetched>,
-        out: &mut Vec<u8>,
-    ) -> Reply {
-        let mut record = match fetched {
-            None | Some(Err(ReadError::Gone)) => None,
-            Some(Err(error)) => return fail(out, &format!("ERR reading the value failed: {error}")),
-            Some(Ok(record)) => Some(record),
-        };
-        while let Some(&target) = inspection.unread.last() {
-            let own = self.key(&inspection.name, inspection.partition);
-            let record = record.take();
-            let mut bytes = Vec::new();
-            let key = target.map_or(Some(own), |target| self.engine().hint_key(&own, target));
-            if let Some(ObjectFound::OnDisk(plan)) =
-                key.map(|key| self.engine_mut().object_with(&key, record, &mut bytes))
-            {
-                if self.start_read(&plan, Reading::Inspection(inspection)) {
-                    return Reply::Later;
-                }
-                return fail(out, "BUSY too many disk reads are in flight");
-            }
-            if !bytes.is_empty() {
-                let object = ObjectView::checked_before(&bytes);
-                inspection.objects.push(StoredObject::new(target.map(NodeId::new), object, core.now.unix_ms));
-            }
-            inspection.unread.pop();
+async fn inspect<D: Disk>(io: &ExecutionIo<D>, key: OwnedKey) -> JobResult {
+    let view = io.view();
+    if view.map.core_of(key.partition) != view.number || key.name.len() > u16::MAX.into() {
+        return Err(ErrorReply::new("ERR this core does not have the key's partition"));
+    }
+    let copies = io.engine(move |engine| {
+        let mut copies = vec![(None, key.clone())];
+        engine.hinted_for(&key.borrow(), |target| {
+            let hint = engine.hint_key(&key.borrow(), target);
+            copies.extend(hint.map(|hint| (Some(NodeId::new(target)), OwnedKey::of(&hint))));
+        });
+        copies
+    });
+    let mut objects = Vec::new();
+    for (hinted_for, key) in copies.await.into_iter().rev() {
+        let object = read_object(io, &key).await?;
+        if !object.is_empty() {
+            objects.push(StoredObject::new(hinted_for, ObjectView::checked_before(&object), io.view().unix_ms));
         }
-        Report::Key(inspection.objects).write(out);
-        Reply::Ready
+    }
+    let mut reply = Vec::new();
+    Report::Key(objects).write(&mut reply);
+    Ok(reply)
+}
+
+/// The engine's object of a key. It is empty if the key is absent.
+async fn read_object<D: Disk>(io: &ExecutionIo<D>, key: &OwnedKey) -> Result<Vec<u8>, ErrorReply> {
+    let mut record = None;
+    loop {
+        let key = key.clone();
+        let found = io.engine(move |engine| {
+            let mut object = Vec::new();
+            match engine.object_with(&key.borrow(), record.as_ref(), &mut object) {
+                ObjectFound::OnDisk(plan) => Err(plan),
+                _ => Ok(object),
+            }
+        });
+        let plan = match found.await {
+            Ok(object) => return Ok(object),
+            Err(plan) => plan,
+        };
+        record = match io.load(plan, Reading::Inspection).await {
+            None => return Err(ErrorReply::new("BUSY too many disk reads are in flight")),
+            Some(Ok(record)) => Some(record),
+            Some(Err(ReadError::Gone)) => None,
+            Some(Err(error)) => return Err(format!("ERR reading the value failed: {error}").into()),
+        };
     }
 }

@@ -12,6 +12,7 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
 use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Disk, Engine};
 use annulus_object::retention::{self, PINNED_MS};
 use annulus_object::value::or_map::{self, OrMap};
 use annulus_object::value::tree::RootId;
@@ -345,6 +346,20 @@ pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
         Change::Set { value, expires_at_ms } => Write::value(value.bytes(args), *expires_at_ms),
         Change::Delete | Change::SetAndDelete => Write::DELETE,
         Change::None | Change::Expiry(_) => unreachable!("a blind write replaces the value"),
+    }
+}
+
+/// The object with those values expired that an eviction or a FLUSHALL has removed.
+#[inline(always)]
+pub(super) fn without_removed<'a, D: Disk>(
+    core: &Core,
+    engine: &Engine<D>,
+    partition: u16,
+    bytes: &'a [u8],
+) -> Cow<'a, [u8]> {
+    match without_evicted(bytes, engine.eviction_horizon(partition)) {
+        Cow::Borrowed(bytes) => without_flushed(bytes, core.cluster.view.dead),
+        Cow::Owned(bytes) => without_flushed(&bytes, core.cluster.view.dead).into_owned().into(),
     }
 }
 

@@ -20,6 +20,11 @@ impl OwnedKey {
         Self { name: SmallVec::from_slice(key.bytes), partition: key.partition, hash: key.hash }
     }
 
+    /// The key of a record that is not in the partition of its name's slot, such as a page.
+    pub(super) fn in_partition(name: &[u8], partition: u16, hash_key: &[u8; 16]) -> Self {
+        Self { name: SmallVec::from_slice(name), partition, hash: keyed_hash(hash_key, name) }
+    }
+
     pub(super) fn borrow(&self) -> Key<'_> {
         Key { bytes: &self.name, partition: self.partition, hash: self.hash }
     }

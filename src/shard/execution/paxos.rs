@@ -35,7 +35,7 @@ use annulus_cluster::data_plane::event::{Event, Get};
 use annulus_cluster::paxos::acceptor::read_reaches_acceptors;
 use annulus_cluster::placement::route::Routes;
 use annulus_cluster::transaction::decision::Outcome;
-use annulus_engine::{AnchorId, Disk, Key};
+use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
 use annulus_object::{Context, Dot, Fullness, Write};
@@ -72,6 +72,7 @@ use crate::commands::table::{self, Access, Command};
 use crate::commands::unit;
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
+use crate::shard::jobs::Sender;
 
 /// Maximum number of rounds that the first command of a key attempts.
 const TRIES_MAX: u8 = 64;
@@ -108,8 +109,8 @@ pub(super) struct Round {
     pub(super) has_fetched_segments: bool,
     /// The reply of its only task.
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
-    /// The round confirms that the key has dropped the tree of this anchor, so its pages may be freed.
-    fence: Option<Box<AnchorId>>,
+    /// The round confirms that the key has dropped a tree, so its pages may be freed.
+    is_fence: bool,
     /// The outcome of the intent that its prepare has found.
     pub(super) intent: Option<Outcome>,
     /// The context that it has read, if its write leaves some of those siblings.
@@ -154,7 +155,7 @@ impl Round {
             checkpoint: None,
             has_fetched_segments: false,
             long_reply: None,
-            fence: None,
+            is_fence: false,
             intent: None,
             spared: None,
         }
@@ -530,8 +531,8 @@ impl<D: Disk> Execution<D> {
         } else if written.is_some() && round.mode == CommitMode::Paxos {
             self.on_key_rewritten(core, round.hash);
         }
-        if let Some(anchor) = &round.fence {
-            self.trees.on_fenced(core, **anchor);
+        if round.is_fence {
+            round.tasks[0].confirm();
         }
         if round.tells_old_version && self.tasks.may_repeat_watch(core, round.hash) {
             return self.tasks.retry(round.hash, round.tasks);
@@ -569,18 +570,18 @@ impl TaskQueues {
     }
 
     /// Queues a round for which no client waits.
-    pub(super) fn propose_task(&mut self, core: &Core, key: Key<'_>, kind: TaskKind) {
+    pub(super) fn propose_task(&mut self, core: &Core, key: Key<'_>, kind: TaskKind, job: Option<Sender<()>>) {
         let policy = if matches!(kind, TaskKind::Purge | TaskKind::Fold(_)) {
             &Policy::DEFAULT
         } else {
             core.cluster.keyspaces.policy(key.bytes)
         };
-        self.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, kind));
+        self.push(Task::new(Origin::Node(OwnedKey::of(&key), ClientOptions::internal(), *policy, job), kind));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
     pub(super) fn clean_after(&mut self, round: &mut Round) {
-        round.fence = None;
+        round.is_fence = false;
         self.purge_beside(round.target());
     }
 

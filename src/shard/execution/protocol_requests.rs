@@ -1,9 +1,8 @@
 //! Builds the reads and writes that a core gives to the replication protocol, with their quorums and deadlines.
 
-use annulus_cluster::base::ids::{ClientToken, NodeId};
+use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::data_plane::event::{Get, Put, Quorum};
-use annulus_cluster::placement::route::Routes;
 use annulus_object::Write;
 use annulus_object::keyspace::Policy;
 
@@ -32,12 +31,6 @@ pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
         return quorum;
     }
     core.suspects.shrink(&*view.routes, view.own, &target.key, quorum, request_options(core, target))
-}
-
-/// The replicas of a partition that this node considers up, in their order.
-pub(super) fn reachable_replicas(core: &Core, partition: u16) -> impl Iterator<Item = NodeId> {
-    let view = &core.cluster.view;
-    view.routes.owners(partition).iter().copied().filter(|replica| *replica == view.own || view.routes.is_up(*replica))
 }
 
 /// A write request with no causal context.

@@ -22,7 +22,7 @@ use super::batch::{Batch, Missing};
 use super::conflict::Conflict;
 use super::deferred::{Folded, is_cart};
 use super::engine_key::EngineKey;
-use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
+use super::object::{ReadObject, blind_write, without_removed};
 use super::operations::{BlindWrite, CartRead, Operation, Purpose, Reader, WriteFacts};
 use super::own_writes::{OwnWrite, Written, misses_own_write};
 use super::owned_key::OwnedKey;
@@ -262,8 +262,7 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
     ) {
         // A replica may have replied before it knew the eviction horizon that another reply has brought.
-        let object = without_evicted(object, self.engine().eviction_horizon(operation.partition));
-        let object = without_flushed(&object, core.cluster.view.dead);
+        let object = without_removed(core, self.engine(), operation.partition, object);
         // The replicas may not have merged the siblings yet.
         let object = if operation.is_lww { lww::without_losers(object) } else { object };
         self.on_found(core, answers, (token, operation), &object, reach);

@@ -13,8 +13,9 @@ use annulus_object::value::transaction::Intent;
 
 use super::object::ReadObject;
 use super::operations::Purpose;
+use super::readings::Reading;
 use super::task_queues::BatchState;
-use super::{Execution, Fetched, Reading};
+use super::{Execution, Fetched};
 use crate::config::EventClasses;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -129,7 +130,7 @@ impl<D: Disk> Execution<D> {
             if !is_announcer(core, removal) {
                 continue;
             }
-            if !self.start_read(&plan, Reading::Removal(removal)) {
+            if !self.readings.start(self.store.engine_mut(), &plan, Reading::Removal(removal)) {
                 return self.engine_mut().removals().put_back(removal, plan);
             }
             self.removals.in_flight += 1;

@@ -23,9 +23,10 @@ use annulus_object::{Database, encode_object};
 
 use super::deferred::Folded;
 use super::object::ReadObject;
+use super::readings::Reading;
 use super::request::{Reply, ReplyTo, Request};
 use super::transaction::Transactions;
-use super::{Answers, Execution, Fetched, Reading};
+use super::{Answers, Execution, Fetched};
 use crate::commands::backup::wire;
 use crate::commands::consistency::Count;
 use crate::commands::data::parse_integer;
@@ -509,7 +510,7 @@ impl<D: Disk> Execution<D> {
         let walk = self.scans.walks.get_mut(scan);
         assert!(walk.records[place].is_none(), "a record is read once");
         walk.missing += 1;
-        if !self.start_read(plan, Reading::Scan { scan, place }) {
+        if !self.readings.start(self.store.engine_mut(), plan, Reading::Scan { scan, place }) {
             // More reads are in flight than the engine allows: the walk waits, so that no key is left out.
             self.scans.waiting_reads.push_back((scan, place, plan.clone()));
         }
@@ -518,7 +519,7 @@ impl<D: Disk> Execution<D> {
     /// Starts the reads that waited because too many were in flight.
     pub fn retry_scan_reads(&mut self) {
         while let Some((scan, place, plan)) = self.scans.waiting_reads.pop_front() {
-            if !self.start_read(&plan, Reading::Scan { scan, place }) {
+            if !self.readings.start(self.store.engine_mut(), &plan, Reading::Scan { scan, place }) {
                 return self.scans.waiting_reads.push_front((scan, place, plan));
             }
         }

@@ -1,21 +1,26 @@
-//! A core's part of a snapshot, from the command to its reply. A member's snapshot stays open until `trees::verifier`
-//! has added the records that its large collections lack.
+//! A core's part of a snapshot, from the command to its reply. A member's snapshot stays open until `verifier` has added
+//! the records that its large collections lack.
 //!
 //! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
+mod anchor_lists;
+mod frames;
 mod hint_barrier;
 mod intent_barrier;
+mod verifier;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::future::pending;
+use std::path::Path;
 use std::sync::Arc;
 
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_net::resp::{Protocol, writer};
+use annulus_net::resp::Protocol;
+use futures_lite::future::or;
 
-use super::request::{Reply, ReplyTo};
-use super::trees::SnapshotFindings;
+use super::jobs::ExecutionIo;
+use super::request::ReplyTo;
 use super::{Answers, Execution};
 use crate::commands::admin;
 use crate::node::Phase;
@@ -23,180 +28,174 @@ use crate::node::files::snapshot::{self, Done, PartResult, Task};
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
-use hint_barrier::HintBarrier;
-use intent_barrier::IntentBarrier;
+use crate::shard::jobs::io::CoreView;
+use crate::shard::jobs::{JobResult, Receiver};
 
-/// The progress of a part's cut. A standalone node begins no transaction until all cores have theirs (rule TX20).
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Cut {
-    Preparing,
-    AwaitsTransactions,
-    Begun,
-    Taken,
+const JOB: &str = "snapshot";
+const NODE_STOPS: &str = "the node stops";
+
+/// The data that a member's snapshot may lack.
+#[derive(Debug, Default)]
+struct Findings {
+    /// The partitions in which no majority has answered, that have moved, or whose hints or cleanups the cut may lack.
+    unverified: BTreeSet<u16>,
+    /// The number of trees that the running cluster has lost pages of.
+    torn: u64,
 }
 
-/// A part in progress.
-pub(super) struct Part {
-    directory: PathBuf,
-    protocol: Protocol,
-    to: ReplyTo,
-    /// The cluster when the part began.
-    view: Arc<ClusterView>,
-    cut: Cut,
-    /// A member's wait for its hints, before the cut.
-    barrier: Option<HintBarrier>,
-    /// Its wait for its intents, which follows.
-    intent_barrier: Option<IntentBarrier>,
-    /// The partitions whose hints or cleanups the cut may lack.
-    hinted: BTreeSet<u16>,
-    /// The result of a member's verification.
-    verified: Option<Result<SnapshotFindings, &'static str>>,
-}
-
-/// The core's partitions that may have moved since an earlier view. Their data may go from a node that takes its snapshot
-/// later to one that has taken it, and so be in neither.
-fn moved_partitions(core: &Core, before: &ClusterView) -> impl Iterator<Item = u16> {
-    let now = core.node.view.get();
-    let is_ring_changed =
-        before.is_ring_stale || now.is_ring_stale || before.routes.fingerprint() != now.routes.fingerprint();
-    let is_moving = |view: &ClusterView, partition| view.routes.standing(partition).is_moving;
-    let partitions = core.map.owned(core.number).filter_map(|partition| u16::try_from(partition).ok());
-    partitions.filter(move |partition| is_ring_changed || is_moving(before, *partition) || is_moving(&now, *partition))
+/// A cut that the engine has taken, and now writes.
+struct Cut {
+    end: Receiver<PartResult>,
+    /// The engine waits for the verification of the trees.
+    is_open: bool,
 }
 
 impl<D: Disk> Execution<D> {
     /// DYN.ADMIN SNAPSHOT on this core.
     pub fn begin_snapshot(&mut self, core: &mut Core, directory: &Path, protocol: Protocol, to: ReplyTo) {
-        assert!(self.snapshot.is_none(), "one snapshot at a time");
+        assert_eq!(self.jobs.count(JOB), 0, "one snapshot at a time");
+        let directory = directory.to_owned();
         let view = Arc::clone(&core.cluster.view);
-        self.snapshot = Some(Part {
-            directory: directory.to_owned(),
-            protocol,
-            to,
-            view,
-            cut: Cut::Preparing,
-            barrier: None,
-            intent_barrier: None,
-            hinted: BTreeSet::new(),
-            verified: None,
-        });
-        core.outbox.snapshot = Some(Task::Prepare(directory.to_owned()));
+        self.jobs.spawn_command(JOB, to, async move |io| take_snapshot(io, &directory, protocol, &view).await);
     }
 
     /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, is_draining: bool, done: Done) {
-        match done {
-            Done::Prepared(Err(error)) => self.end_snapshot(core, Err(error)),
-            Done::Prepared(Ok(())) if is_draining => self.end_snapshot(core, Err("the node stops".to_owned())),
-            Done::Prepared(Ok(())) if core.cluster.is_standalone() => {
-                self.snapshot.as_mut().expect("it was prepared for a part").cut = Cut::AwaitsTransactions;
-                self.continue_standalone_cut(core);
-            }
-            Done::Prepared(Ok(())) => {
-                self.snapshot.as_mut().expect("it was prepared for a part").barrier = Some(HintBarrier::new(core));
-                self.tick_snapshot(core, answers);
-            }
-            Done::Finished(result) => self.answer_snapshot(core, answers, &result),
-        }
-    }
-
-    /// Begins a member's cut once it has waited for its hints and intents.
-    pub(super) fn tick_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        self.continue_standalone_cut(core);
-        let Some(part) = &mut self.snapshot else { return };
-        let is_draining = core.node.phase() == Phase::Draining;
-        if let Some(barrier) = part.barrier.take_if(|barrier| is_draining || !barrier.poll(core, answers)) {
-            part.hinted = barrier.hinted_partitions();
-            part.intent_barrier = Some(IntentBarrier::new(core));
-        }
-        let Some(mut barrier) = part.intent_barrier.take() else { return };
-        if is_draining {
-            return self.end_snapshot(core, Err("the node stops".to_owned()));
-        }
-        let unresolved = barrier.poll(core, self);
-        let part = self.snapshot.as_mut().expect("it was just seen");
-        let Some(unresolved) = unresolved else { return part.intent_barrier = Some(barrier) };
-        part.hinted.extend(unresolved);
-        self.begin_cut(core);
-    }
-
-    fn continue_standalone_cut(&mut self, core: &mut Core) {
-        let next = match self.snapshot.as_ref().map(|part| part.cut) {
-            Some(Cut::AwaitsTransactions) if self.are_local_commits_drained(core) => {
-                self.begin_cut(core);
-                Cut::Begun
-            }
-            Some(Cut::Begun) if !self.engine().awaits_cut() => {
-                core.node.transaction_gate.end_part();
-                Cut::Taken
-            }
-            _ => return,
-        };
-        self.snapshot.as_mut().expect("a part lasts until its reply").cut = next;
-    }
-
-    /// Whether this core's part keeps a standalone node's transactions waiting.
-    pub(in crate::shard) fn awaits_cut(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|part| matches!(part.cut, Cut::AwaitsTransactions | Cut::Begun))
-    }
-
-    fn begin_cut(&mut self, core: &mut Core) {
-        let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
-        let directory = directory.expect("it was prepared for a part");
-        let begun = if core.cluster.is_standalone() {
-            self.engine_mut().begin_snapshot(&directory)
-        } else {
-            self.engine_mut().begin_open_snapshot(&directory)
-        };
-        if let Err(error) = begun {
-            self.end_snapshot(core, Err(error.to_string()));
-        }
-    }
-
-    /// Lets the engine end its part, now that the trees are verified.
-    pub(super) fn close_snapshot(&mut self, verified: Result<SnapshotFindings, &'static str>) {
-        match verified {
-            Ok(_) => self.engine_mut().close_snapshot(),
-            Err(_) => self.engine_mut().abandon_snapshot(),
-        }
-        self.snapshot.as_mut().expect("trees are verified for a part").verified = Some(verified);
-    }
-
-    /// Finishes this core's part with a result.
-    pub(super) fn end_snapshot(&mut self, core: &mut Core, result: PartResult) {
-        self.trees.end_snapshot_scan();
-        if let Some(part) = &self.snapshot {
-            let result = if let Some(Err(why)) = part.verified { Err(why.to_owned()) } else { result };
-            core.outbox.snapshot = Some(Task::Finish(part.directory.clone(), result));
-        }
-    }
-
-    fn answer_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, result: &PartResult) {
-        let Part { directory, protocol, to, view, cut, hinted, mut verified, .. } =
-            self.snapshot.take().expect("a part is answered once");
-        if let Some(Ok(findings)) = &mut verified {
-            findings.unverified.extend(moved_partitions(core, &view).chain(hinted));
-        }
-        if cut != Cut::Taken {
-            core.node.transaction_gate.end_part();
-        }
-        // Before the reply: its client may ask for another one at once.
-        core.node.end_snapshot_part();
-        core.counts.add(Metric::SnapshotsFailed, u64::from(result.is_err()));
-        let damaged = self.engine().statistics().partitions_damaged;
-        answers.answer(core, to, |core, out| {
-            match (result, verified) {
-                (Ok(report), Some(Ok(findings))) => admin::snapshot_fields(core.number, protocol, report)
-                    .number("unverified_partitions", findings.unverified.len() as u64)
-                    .number("torn_collections", findings.torn)
-                    .number("damaged_partitions", damaged)
-                    .write(out),
-                (Ok(report), _) => admin::snapshot_fields(core.number, protocol, report)
-                    .number("damaged_partitions", damaged)
-                    .write(out),
-                (Err(error), _) => writer::error(out, &snapshot::failure(core.number, &directory, error)),
-            }
-            Reply::Ready
+        self.snapshot.on_task_done(match done {
+            Done::Prepared(Ok(())) if is_draining => Done::Prepared(Err(NODE_STOPS.to_owned())),
+            done => done,
         });
+        self.run_jobs(core, answers);
     }
+}
+
+/// `first_view` is the cluster when the command arrived.
+async fn take_snapshot<D: Disk>(
+    io: &ExecutionIo<D>,
+    directory: &Path,
+    protocol: Protocol,
+    first_view: &ClusterView,
+) -> JobResult {
+    let mut findings = Findings::default();
+    let cut = take_cut(io, directory, &mut findings).await;
+    // A standalone node begins no transaction until all cores have their cut (rule TX20).
+    io.view().node.transaction_gate.end_part();
+    let is_verified = matches!(cut, Ok(Cut { is_open: true, .. }));
+    let result = match cut {
+        Ok(cut) if cut.is_open => verify_and_close(io, cut.end, &mut findings).await,
+        Ok(cut) => cut.end.await,
+        Err(error) => Err(error),
+    };
+    let Done::Finished(result) = run_task(io, Task::Finish(directory.to_owned(), result)).await else {
+        unreachable!("a task has its own kind of result")
+    };
+    let has_failed = result.is_err();
+    let ended = io.with(move |execution, core| {
+        execution.snapshot.clear();
+        core.counts.add(Metric::SnapshotsFailed, has_failed.into());
+        execution.engine().statistics().partitions_damaged
+    });
+    let damaged = ended.await;
+    let view = io.view();
+    // The client may ask for another snapshot as soon as it has the reply.
+    view.node.end_snapshot_part();
+    let report = result.map_err(|error| snapshot::failure(view.number, directory, &error))?;
+    let mut fields = admin::snapshot_fields(view.number, protocol, &report);
+    if is_verified {
+        findings.unverified.extend(moved_partitions(&view, first_view));
+        fields = fields
+            .number("unverified_partitions", findings.unverified.len() as u64)
+            .number("torn_collections", findings.torn);
+    }
+    let mut reply = Vec::new();
+    fields.number("damaged_partitions", damaged).write(&mut reply);
+    Ok(reply)
+}
+
+/// Runs a task that may block on the disk, outside the event loop.
+fn run_task<D: Disk>(io: &ExecutionIo<D>, task: Task) -> Receiver<Done> {
+    io.request(|execution, core, done| {
+        execution.snapshot.await_task(done);
+        core.outbox.snapshot = Some(task);
+    })
+}
+
+/// Prepares the directory, waits for the writes that the snapshot must not miss, and has the engine take its cut.
+async fn take_cut<D: Disk>(io: &ExecutionIo<D>, directory: &Path, findings: &mut Findings) -> Result<Cut, String> {
+    if let Done::Prepared(Err(error)) = run_task(io, Task::Prepare(directory.to_owned())).await {
+        return Err(error);
+    }
+    if io.view().cluster.is_standalone() {
+        while !io.with(|execution, core| execution.are_local_commits_drained(core)).await {
+            pause(io).await?;
+        }
+    } else {
+        findings.unverified.extend(hint_barrier::await_handoffs(io).await);
+        findings.unverified.extend(intent_barrier::await_cleanups(io).await?);
+    }
+    let directory = directory.to_string_lossy().into_owned();
+    let (sender, end) = io.channel();
+    let begun = io.with(move |execution, core| {
+        let is_open = !core.cluster.is_standalone();
+        let engine = execution.engine_mut();
+        let begun = if is_open { engine.begin_open_snapshot(&directory) } else { engine.begin_snapshot(&directory) };
+        execution.snapshot.await_end(sender);
+        begun.map(|()| is_open)
+    });
+    let is_open = begun.await.map_err(|error| error.to_string())?;
+    while io.engine(|engine| engine.awaits_cut()).await {
+        io.pause().await;
+    }
+    Ok(Cut { end, is_open })
+}
+
+fn check_running(core: &CoreView) -> Result<(), String> {
+    if core.node.phase() == Phase::Draining { Err(NODE_STOPS.to_owned()) } else { Ok(()) }
+}
+
+/// Pauses between two checks of a condition, and fails if the node shuts down.
+async fn pause<D: Disk>(io: &ExecutionIo<D>) -> Result<(), String> {
+    io.pause().await;
+    check_running(&io.view())
+}
+
+/// Verifies the trees of an open snapshot, and lets the engine end it. If the engine fails first, it cancels the verification.
+async fn verify_and_close<D: Disk>(
+    io: &ExecutionIo<D>,
+    end: Receiver<PartResult>,
+    findings: &mut Findings,
+) -> PartResult {
+    let mut verified = Ok(());
+    let verification = async {
+        findings.unverified.extend(anchor_lists::await_anchors(io).await);
+        verified = verifier::verify_trees(io, findings).await;
+        match verified {
+            Ok(()) => io.engine(|engine| engine.close_snapshot()).await,
+            Err(_) => io.engine(|engine| engine.abandon_snapshot()).await,
+        }
+        pending().await
+    };
+    let result = or(end, verification).await;
+    verified?;
+    result
+}
+
+/// The partitions of a core that its node is a replica of.
+fn replicated_partitions(core: &CoreView) -> impl Iterator<Item = u16> {
+    own_partitions(core).filter(|partition| core.cluster.is_replica(*partition))
+}
+
+fn own_partitions(core: &CoreView) -> impl Iterator<Item = u16> + use<> {
+    core.map.owned(core.number).flat_map(u16::try_from)
+}
+
+/// The core's partitions that may have moved since an earlier view. Their data may go from a node that takes its snapshot
+/// later to one that has taken it, and so be in neither.
+fn moved_partitions(core: &CoreView, before: &ClusterView) -> impl Iterator<Item = u16> {
+    let now = core.node.view.get();
+    let is_ring_changed =
+        before.is_ring_stale || now.is_ring_stale || before.routes.fingerprint() != now.routes.fingerprint();
+    let is_moving = |view: &ClusterView, partition| view.routes.standing(partition).is_moving;
+    own_partitions(core)
+        .filter(move |partition| is_ring_changed || is_moving(before, *partition) || is_moving(&now, *partition))
 }

@@ -19,10 +19,11 @@ use super::engine_key::{EngineKey, Unwritten};
 use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::owned_key::OwnedKey;
 use super::paxos::Round;
+use super::readings::Reading;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, discard_reply};
 use super::task::{CommitMode, TaskKind, take_batch};
 use super::task_queues::BatchState;
-use super::{Answers, Applied, Execution, Fetched, Reading};
+use super::{Answers, Applied, Execution, Fetched};
 use crate::commands::call::{self};
 use crate::commands::data::{self, Outcome};
 use crate::commands::draft::Change;
@@ -242,7 +243,9 @@ impl<D: Disk> Execution<D> {
         }
         match missing {
             Missing::Memory => self.hold_command(core, request, to),
-            Missing::Record(plan) if self.start_read(&plan, Reading::Command(request.park(to))) => {
+            Missing::Record(plan)
+                if self.readings.start(self.store.engine_mut(), &plan, Reading::Command(request.park(to))) =>
+            {
                 if !reads_string(request) {
                     self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
                 }

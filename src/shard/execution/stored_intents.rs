@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::data_plane::effect::Failure;
-use annulus_engine::{Disk, Key};
+use annulus_engine::{Disk, Engine, Key};
 use annulus_net::resp::writer;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::transaction::{BatchId, Image, Intent};
@@ -67,7 +67,7 @@ pub(super) struct StoredIntents {
     /// By the key's hash. The store may have replaced an intent since the last pruning.
     table: KeyMap<StoredIntent>,
     /// The number of intents so far.
-    pub(super) arrivals: u64,
+    arrivals: u64,
     held: VecDeque<HeldListing>,
     held_bytes: usize,
     /// The batches for which the next listing has waited already, ascending.
@@ -102,6 +102,30 @@ impl StoredIntents {
             exists_after: is_visible(intent.image(Image::After).value),
         };
         self.table.insert(key.hash, stored);
+    }
+
+    /// Drops the intents that the store no longer has.
+    fn prune<D: Disk>(&mut self, engine: &Engine<D>) {
+        self.table.retain(|_, intent| {
+            let siblings = engine.versions(&intent.key.borrow()).siblings;
+            for other in siblings.iter().filter(|version| version.dot != intent.dot && !version.deletes) {
+                intent.exists_before = true;
+                intent.exists_after |= !intent.replaces.covers(other.dot);
+            }
+            siblings.iter().any(|version| version.dot == intent.dot)
+        });
+        self.table.shrink_to(KEPT_CAPACITY.max(4 * self.table.len()));
+        self.held.shrink_to(KEPT_CAPACITY.max(4 * self.held.len()));
+    }
+
+    pub(super) fn arrivals(&self) -> u64 {
+        self.arrivals
+    }
+
+    /// The keys that still have one of the first `arrivals` intents.
+    pub(super) fn keys<D: Disk>(&mut self, engine: &Engine<D>, arrivals: u64) -> Vec<OwnedKey> {
+        self.prune(engine);
+        self.table.values().filter(|intent| intent.number <= arrivals).map(|intent| intent.key.clone()).collect()
     }
 
     /// The keys of a database that an intent may create or delete.
@@ -143,32 +167,9 @@ fn may_be_stale(core: &Core, consistency: Consistency, key: &Key<'_>) -> bool {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Drops the intents that the store no longer has.
-    fn prune_intents(&mut self) {
-        let intents = &mut self.observers.intents;
-        let engine = self.store.engine();
-        intents.table.retain(|_, intent| {
-            let siblings = engine.versions(&intent.key.borrow()).siblings;
-            for other in siblings.iter().filter(|version| version.dot != intent.dot && !version.deletes) {
-                intent.exists_before = true;
-                intent.exists_after |= !intent.replaces.covers(other.dot);
-            }
-            siblings.iter().any(|version| version.dot == intent.dot)
-        });
-        intents.table.shrink_to(KEPT_CAPACITY.max(4 * intents.table.len()));
-        intents.held.shrink_to(KEPT_CAPACITY.max(4 * intents.held.len()));
-    }
-
-    /// The keys that still have one of the first `arrivals` intents.
-    pub(super) fn keys_with_intents(&mut self, arrivals: u64) -> Vec<OwnedKey> {
-        self.prune_intents();
-        let intents = self.observers.intents.table.values();
-        intents.filter(|intent| intent.number <= arrivals).map(|intent| intent.key.clone()).collect()
-    }
-
     /// The keys of a database whose intents stand for no value, with their partitions.
     pub(super) fn absent_keys(&mut self, database: Database) -> BTreeMap<Vec<u8>, u16> {
-        self.prune_intents();
+        self.observers.intents.prune(self.store.engine());
         let is_absent = |intent: &&StoredIntent| {
             let exists = match self.transactions.decided_image(intent.batch) {
                 Some(Image::After) => intent.exists_after,
@@ -219,7 +220,7 @@ impl<D: Disk> Execution<D> {
         if !asks_one_replica || mutated(Mutation::ListingMissesCommit) {
             return Ok(false);
         }
-        self.prune_intents();
+        self.observers.intents.prune(self.store.engine());
         let intents = &mut self.observers.intents;
         let changing = intents.table.values().filter(|intent| intent.exists_before != intent.exists_after);
         let mut batches: BTreeSet<_> = changing.map(|intent| intent.batch).collect();
@@ -240,7 +241,7 @@ impl<D: Disk> Execution<D> {
 
     /// Whether a listing needs an outcome of these batches that is still unknown. It then asks for that again.
     fn lacks_outcome(&mut self, core: &Core, request: &Request<'_>, batches: &[BatchId]) -> bool {
-        self.prune_intents();
+        self.observers.intents.prune(self.store.engine());
         let is_listed = key_filter(core, request);
         self.observers.intents.table.values().any(|intent| {
             let key = intent.key.borrow();
@@ -260,7 +261,7 @@ impl<D: Disk> Execution<D> {
     pub(in crate::shard) fn tick_intents(&mut self, core: &Core) -> usize {
         if core.now_us() >= self.observers.intents.pruned_us + PRUNE_INTERVAL_US {
             self.observers.intents.pruned_us = core.now_us();
-            self.prune_intents();
+            self.observers.intents.prune(self.store.engine());
         }
         let is_over = |listing: &&HeldListing| {
             core.now_us() >= listing.deadline_us

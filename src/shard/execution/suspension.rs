@@ -5,12 +5,14 @@ use annulus_net::resp::writer;
 use annulus_object::value::tree;
 
 use super::batch::Missing;
+use super::owned_key::OwnedKey;
 use super::paxos::Round;
+use super::readings::Reading;
 use super::request::{ReplyTo, Target};
 use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
 use super::trees::{FetchAccount, Trees};
-use super::{Answers, Execution, Reading};
+use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::paged::{OpenTree, Unavailable};
@@ -44,7 +46,7 @@ impl<D: Disk> Execution<D> {
     pub(super) fn suspend(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
         let hash = round.hash;
         match missing {
-            Missing::Record(plan) if self.start_read(&plan, Reading::Batch(hash)) => {}
+            Missing::Record(plan) if self.readings.start(self.store.engine_mut(), &plan, Reading::Batch(hash)) => {}
             Missing::Record(_) | Missing::Room => {
                 self.tasks.of(hash).enter(BatchState::Suspended);
                 self.local.stalled.push(hash);
@@ -168,7 +170,7 @@ impl Trees {
         }
         if let Some(text) = self.reason_to_give_up(task, open) {
             if text == TORN {
-                self.audit(&task.target().key);
+                self.audits.request(OwnedKey::of(&task.target().key));
             }
             return Err(text);
         }

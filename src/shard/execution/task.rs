@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use annulus_engine::AnchorId;
 use annulus_object::Clock;
 use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{TreeId, TreeVersion};
@@ -19,6 +18,7 @@ use crate::commands::unit;
 use crate::limits;
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
+use crate::shard::jobs::Sender;
 
 /// What a task does. Only the first two have a client.
 #[derive(Debug, Clone, Copy)]
@@ -35,8 +35,8 @@ pub(super) enum TaskKind {
     Checkpoint,
     /// Remove some expired fields of a large hash.
     ExpireFields,
-    /// Commit the key's state, if that lacks the tree of this anchor.
-    Fence(AnchorId, TreeId),
+    /// Commit the key's state, if that lacks this tree. The task confirms that it has done so.
+    Fence(TreeId),
     /// Lend the key to a batch of transactions.
     Lock(BatchRef),
     /// Commit the key's state without an intent or a deferred write.
@@ -48,7 +48,8 @@ pub(super) enum TaskKind {
 #[derive(Debug)]
 pub(super) enum Origin {
     Client(Parked),
-    Node(OwnedKey, ClientOptions, Policy),
+    /// With the job that waits for the end of the task, if there is one.
+    Node(OwnedKey, ClientOptions, Policy, Option<Sender<()>>),
 }
 
 /// How often a task has stopped for its key's tree.
@@ -145,7 +146,16 @@ impl Task {
 
     /// A task without a client.
     pub(super) fn internal(target: Target<'_>, kind: TaskKind) -> Self {
-        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy), kind)
+        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy, None), kind)
+    }
+
+    /// Tells the job that waits for this task that it has achieved its purpose.
+    pub(super) fn confirm(&mut self) {
+        if let Origin::Node(.., job) = &mut self.origin
+            && let Some(job) = job.take()
+        {
+            job.send(());
+        }
     }
 
     #[inline]
@@ -157,7 +167,7 @@ impl Task {
     pub(super) fn target(&self) -> Target<'_> {
         match &self.origin {
             Origin::Client(command) => command.target(),
-            Origin::Node(key, asker, policy) => Target { key: key.borrow(), asker: *asker, policy },
+            Origin::Node(key, options, policy, _) => Target { key: key.borrow(), asker: *options, policy },
         }
     }
 

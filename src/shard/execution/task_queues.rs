@@ -10,8 +10,8 @@
 //!
 //! Invariant: a key has one batch at a time.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, VecDeque};
 
 use annulus_cluster::paxos::Contention;
 use annulus_object::KeyMap;
@@ -131,8 +131,6 @@ pub(super) struct TaskQueues {
     pub(super) bytes: usize,
     /// Purges that have not ended.
     pub(super) purges: usize,
-    /// The keys that have a task with [`TaskKind::ExpireFields`].
-    pub(super) expiring: BTreeSet<u128>,
     /// The shutdown has cut off the clients, so a cluster member begins no further round.
     pub(super) is_closed: bool,
 }
@@ -168,9 +166,6 @@ impl TaskQueues {
         let hash = task.key_hash();
         self.bytes += task.command().map_or(0, Parked::bytes);
         self.purges += usize::from(matches!(task.kind, TaskKind::Purge | TaskKind::Fold(_)));
-        if let TaskKind::ExpireFields = task.kind {
-            self.expiring.insert(hash);
-        }
         let queue = match self.keys.entry(hash) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -205,9 +200,6 @@ impl TaskQueues {
     pub(super) fn end_task<'t>(&mut self, task: &'t Task) -> Option<&'t Parked> {
         self.bytes -= task.command().map_or(0, Parked::bytes);
         self.purges -= usize::from(matches!(task.kind, TaskKind::Purge | TaskKind::Fold(_)));
-        if let TaskKind::ExpireFields = task.kind {
-            self.expiring.remove(&task.target().key.hash);
-        }
         task.command()
     }
 

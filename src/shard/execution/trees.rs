@@ -19,7 +19,7 @@
 //! * **P6** The sweeper frees a tree only after a CASPaxos round has committed a state of its owner without it.
 //! * **P7** Pages and anchors have the birth of their collection, so a FLUSHALL or an eviction takes all or none.
 //! * **P8** A member's snapshot has the pages of its root, and no page of a later root. So any snapshots merge into a whole
-//!   tree: see `verifier`.
+//!   tree: see `snapshot::verifier`.
 //!
 //! A tree with scattered writes has a long redo log, whose *segments* are stored like pages:
 //!
@@ -34,7 +34,9 @@
 //! * **L6** A log becomes long only when all members can read it.
 //! * **L7** A round keeps its read while it fetches the newest segments.
 
-mod anchor_lists;
+pub(super) mod anchors;
+mod auditor;
+mod audits;
 mod cache;
 mod checkpoint;
 mod expired_fields;
@@ -42,14 +44,14 @@ mod fetch;
 mod held_rounds;
 mod long_replies;
 mod prefetch;
-mod records;
+pub(super) mod records;
 mod source;
 mod sweeper;
 mod throttle;
-mod verification;
-mod verifier;
+pub(super) mod verification;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use annulus_engine::{Commit, Disk};
 use annulus_object::KeyMap;
@@ -59,6 +61,7 @@ use super::{Answers, Execution};
 use crate::commands::paged::Paging;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use audits::Audits;
 use cache::TreeCache;
 use checkpoint::Checkpoints;
 pub(super) use checkpoint::PendingCheckpoint;
@@ -71,9 +74,8 @@ use records::Records;
 pub(super) use records::{RecordOperation, majority_quorum};
 pub(super) use source::TreeSource;
 use sweeper::Sweeper;
+pub(super) use sweeper::is_fence;
 use throttle::Throttle;
-pub(super) use verifier::SnapshotFindings;
-use verifier::Verifier;
 
 /// The pages of one command may take this share of the memory for a command, up to these bytes. Its reply and the cached
 /// pages take the rest.
@@ -93,10 +95,12 @@ pub(in crate::shard) struct Trees {
     held_rounds: BTreeMap<u128, HeldRound>,
     resumed_rounds: VecDeque<u128>,
     long_replies: LongReplies,
-    records: Records,
+    pub(super) records: Records,
     sweeper: Sweeper,
     throttle: Throttle,
-    verifier: Verifier,
+    pub(in crate::shard) audits: Audits,
+    /// The running verifications share their window of reads, and count each other by the clones of this.
+    verifications: Rc<()>,
     /// A root with large edits was written, for which further commands may have stalled.
     has_written_much: bool,
 }
@@ -116,7 +120,8 @@ impl Trees {
             records: Records::default(),
             sweeper: Sweeper::default(),
             throttle: Throttle::default(),
-            verifier: Verifier::default(),
+            audits: Audits::default(),
+            verifications: Rc::default(),
             has_written_much: false,
         }
     }
@@ -134,13 +139,16 @@ impl Trees {
             || !self.resumed_rounds.is_empty()
             || self.long_replies.front().is_some_and(|first| first.after.is_none())
             || self.records.has_due()
-            || self.sweeper.has_due()
-            || self.verifier.has_due
             || self.cache.is_over_budget()
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.long_replies.is_empty() && self.records.is_empty() && self.held_rounds.is_empty()
+    }
+
+    /// Delays the next checkpoints of the key with this hash: see `throttle`.
+    pub(super) fn delay_checkpoints(&mut self, core: &Core, owner: u128) {
+        self.throttle.on_request(core, owner);
     }
 
     /// Handles the end of a commit of this core's log.
@@ -164,14 +172,13 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(in crate::shard) fn step_trees(&mut self, core: &mut Core, answers: &mut impl Answers) {
         self.trees.records.begin_iteration();
+        if self.jobs.has_due(core) {
+            self.run_jobs(core, answers);
+        }
         if self.trees.has_due() {
             self.trees.has_written_much = false;
             self.continue_range_checks(core);
             self.trees.continue_long_replies(core, answers);
-            self.continue_sweeps(core);
-            if self.trees.verifier.has_due {
-                self.continue_verifier(core);
-            }
             self.run_records(core);
             self.resume_held_rounds(core, answers);
             self.trees.cache.shrink();
@@ -184,10 +191,11 @@ impl<D: Disk> Execution<D> {
         self.tick_checkpoints(core);
         self.renew_held_rounds(core);
         self.tick_sweeper(core);
-        self.revisit_hashes(core);
+        self.tick_audits(core);
+        self.trees.throttle.tick(core.now_us(), &mut self.trees.records);
         core.counts.set(Metric::OpenTreeBytes, self.trees.memory_bytes() as u64);
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
-        core.counts.set(Metric::LongRedoLogs, self.trees.sweeper.long_logs as u64);
+        core.counts.set(Metric::LongRedoLogs, self.trees.sweeper.long_logs() as u64);
         core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);
     }
 }

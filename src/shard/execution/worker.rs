@@ -16,7 +16,7 @@ use annulus_engine::Disk;
 
 use super::deferred::Folded;
 use super::long_command::LongCommand;
-use super::object::{ReadObject, without_evicted, without_flushed};
+use super::object::{ReadObject, without_removed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
 use super::task::CommitMode;
@@ -249,8 +249,7 @@ impl<D: Disk> Execution<D> {
         };
         let HeldRound { mut round, object, reach, read_ms, .. } = *held;
         self.tasks.of(round.hash).enter(BatchState::Loading);
-        let current = without_evicted(&object, self.engine().eviction_horizon(round.target().key.partition));
-        let current = without_flushed(&current, core.cluster.view.dead);
+        let current = without_removed(core, self.engine(), round.target().key.partition, &object);
         let object = ReadObject::new(&object, read_ms);
         let current = ReadObject::new(&current, core.now.unix_ms);
         let folded = Folded::of(&object, read_ms);

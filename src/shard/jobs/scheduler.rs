@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
@@ -59,7 +60,12 @@ impl Scheduler {
 
     /// A channel for one value, which a job awaits.
     pub(super) fn channel<T>(self: &Rc<Self>) -> (Sender<T>, Receiver<T>) {
-        let slot = Rc::new(Slot { value: Cell::new(None), waiter: Cell::new(None), scheduler: Rc::clone(self) });
+        let slot = Rc::new(Slot {
+            value: Cell::new(None),
+            is_closed: Cell::new(false),
+            waiter: Cell::new(None),
+            scheduler: Rc::clone(self),
+        });
         (Sender(Rc::downgrade(&slot)), Receiver(slot))
     }
 }
@@ -78,19 +84,30 @@ impl Drop for Timer<'_> {
 
 struct Slot<T> {
     value: Cell<Option<T>>,
+    /// The sender was used or dropped.
+    is_closed: Cell<bool>,
     waiter: Cell<Option<JobId>>,
     scheduler: Rc<Scheduler>,
 }
 
-/// The core's end of a channel. The job waits until it is used.
+/// The core's end of a channel. It must be used, unless the job awaits [`Receiver::unless_dropped`] (asserted).
 #[must_use]
+#[derive(Debug)]
 pub(in crate::shard) struct Sender<T>(Weak<Slot<T>>);
 
 impl<T> Sender<T> {
     /// Gives the job its value. The value is discarded if the job waits no longer.
     pub(in crate::shard) fn send(self, value: T) {
+        if let Some(slot) = self.0.upgrade() {
+            slot.value.set(Some(value));
+        }
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
         let Some(slot) = self.0.upgrade() else { return };
-        slot.value.set(Some(value));
+        slot.is_closed.set(true);
         if let Some(job) = slot.waiter.get() {
             slot.scheduler.wake(job);
         }
@@ -101,12 +118,23 @@ impl<T> Sender<T> {
 #[must_use]
 pub(in crate::shard) struct Receiver<T>(Rc<Slot<T>>);
 
+impl<T> Receiver<T> {
+    /// The value, or `None` if the core drops the sender.
+    pub(in crate::shard) async fn unless_dropped(self) -> Option<T> {
+        poll_fn(|_| self.poll_value()).await
+    }
+
+    fn poll_value(&self) -> Poll<Option<T>> {
+        let slot = &self.0;
+        slot.waiter.set(Some(slot.scheduler.current.get()));
+        if slot.is_closed.get() { Poll::Ready(slot.value.take()) } else { Poll::Pending }
+    }
+}
+
 impl<T> Future for Receiver<T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<T> {
-        let slot = &self.0;
-        slot.waiter.set(Some(slot.scheduler.current.get()));
-        slot.value.take().map_or(Poll::Pending, Poll::Ready)
+        self.poll_value().map(|value| value.expect("the core answers every call that a job awaits"))
     }
 }

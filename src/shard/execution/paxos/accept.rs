@@ -25,6 +25,7 @@ use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of};
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
+use crate::shard::execution::trees::is_fence;
 use crate::shard::execution::{Answers, Execution};
 
 /// Whether a round without a change has to make its key's value the only sibling.
@@ -194,13 +195,10 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
         WriteSet { change, value_dot, .. }: WriteSet,
     ) {
-        round.fence = match round.tasks[0].kind {
-            // Its write would replace the values of DYN.PUT, so the pages stay until a client has merged those (rule S22).
-            TaskKind::Fence(..) if object.awaits_merge() => None,
-            TaskKind::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
-            _ => None,
-        };
-        let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
+        // The write would replace the values of DYN.PUT, so the pages stay until a client has merged those (rule S22).
+        round.is_fence =
+            matches!(round.tasks[0].kind, TaskKind::Fence(tree) if !object.awaits_merge() && is_fence(tree, object));
+        let must_fence = round.is_fence && !(reach == Reach::Owners && object.is_lasting_paxos_write());
         let changed = write_for(round.target(), object, &change, value_dot);
         let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
@@ -229,7 +227,7 @@ impl<D: Disk> Execution<D> {
         round.spared = sparing.is_some().then(|| Box::new(object.context()));
         // Under last-writer-wins the fence of an absent key must not count as a new delete.
         let write = match round.tasks[0].kind {
-            TaskKind::Fence(_, tree) if object.latest().is_none() => {
+            TaskKind::Fence(tree) if object.latest().is_none() => {
                 Write { value_dot: Some(Dot::new(tree.birth(), Actor::CLAIMS)), ..write }
             }
             _ => write,

@@ -1,50 +1,46 @@
 //! Delays a snapshot's cut until this core's earlier intents are resolved (rule TX27). A later snapshot of another node
 //! would lack their commit entries, and a restore would roll them back.
 
-use std::collections::BTreeSet;
-
 use annulus_engine::Disk;
 use annulus_object::mutation::{Mutation, mutated};
 
-use crate::shard::core::Core;
+use super::{check_running, own_partitions, pause};
 use crate::shard::execution::Execution;
-use crate::shard::execution::folds::has_majority;
+use crate::shard::execution::jobs::ExecutionIo;
 
 /// An intent that its coordinator has not replaced within this time gets a cleanup, and so on.
 const SWEEP_US: u64 = 500_000;
+const CHECK_US: u64 = 20_000;
 /// More than the longest backoff of hinted handoff, which brings a cleanup that this replica has missed.
 const TIMEOUT_US: u64 = 15_000_000;
 
-pub(super) struct IntentBarrier {
-    /// So many intents had arrived when the core first knew all of them.
-    arrivals: Option<u64>,
-    sweep_us: u64,
-    deadline_us: u64,
-}
-
-impl IntentBarrier {
-    pub(super) fn new(core: &Core) -> Self {
-        Self { arrivals: None, sweep_us: core.now_us() + SWEEP_US, deadline_us: core.now_us() + TIMEOUT_US }
+/// Waits for the intents that have arrived so far. Returns the partitions that may still have some.
+pub(super) async fn await_cleanups<D: Disk>(io: &ExecutionIo<D>) -> Result<Vec<u16>, String> {
+    let deadline_us = io.view().now_us() + TIMEOUT_US;
+    let mut sweep_us = io.view().now_us() + SWEEP_US;
+    // The scan of pinned keys finds the intents from before a restart.
+    while !io.with(|execution, _| execution.observers.folds.has_scanned()).await {
+        if io.view().now_us() >= deadline_us {
+            return Ok(own_partitions(&io.view()).collect());
+        }
+        pause(io).await?;
     }
-
-    /// Once the wait is over, returns the partitions that may still have such intents.
-    pub(super) fn poll<D: Disk>(&mut self, core: &Core, execution: &mut Execution<D>) -> Option<BTreeSet<u16>> {
-        let is_late = core.now_us() >= self.deadline_us;
-        if self.arrivals.is_none() && !execution.has_scanned_pinned() {
-            return is_late.then(|| core.map.owned(core.number).flat_map(u16::try_from).collect());
+    let arrived = io.with(|execution, _| execution.observers.intents.arrivals()).await;
+    let arrived = if mutated(Mutation::SnapshotKeepsIntents) { 0 } else { arrived };
+    loop {
+        let keys =
+            io.with(move |Execution { observers, store, .. }, _| observers.intents.keys(store.engine(), arrived));
+        let keys = keys.await;
+        let core = io.view();
+        check_running(&core)?;
+        if core.now_us() >= deadline_us || !keys.iter().any(|key| core.cluster.has_acceptors(key.partition)) {
+            return Ok(keys.iter().map(|key| key.partition).collect());
         }
-        let arrivals = *self.arrivals.get_or_insert(execution.observers.intents.arrivals);
-        let keys = execution.keys_with_intents(if mutated(Mutation::SnapshotKeepsIntents) { 0 } else { arrivals });
-        let partitions: BTreeSet<u16> = keys.iter().map(|key| key.borrow().partition).collect();
-        if is_late || !partitions.iter().any(|partition| has_majority(core, *partition)) {
-            return Some(partitions);
+        if core.now_us() >= sweep_us {
+            sweep_us = core.now_us() + SWEEP_US;
+            io.with(move |execution, _| keys.iter().for_each(|key| execution.transactions.sweep_intent(&key.borrow())))
+                .await;
         }
-        if core.now_us() >= self.sweep_us {
-            self.sweep_us = core.now_us() + SWEEP_US;
-            for key in &keys {
-                execution.transactions.sweep_intent(&key.borrow());
-            }
-        }
-        None
+        io.sleep(CHECK_US).await;
     }
 }

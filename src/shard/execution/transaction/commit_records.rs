@@ -25,7 +25,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::{ReadObject, without_evicted};
-use crate::shard::execution::protocol_requests::{get_request, put_request, reachable_replicas};
+use crate::shard::execution::protocol_requests::{get_request, put_request};
 use crate::shard::execution::request::Target;
 use crate::shard::execution::trees::majority_quorum;
 
@@ -149,7 +149,7 @@ pub(super) fn is_record_available(core: &Core, partition: u16) -> bool {
     let view = &core.cluster.view;
     let quorum = majority_quorum(core, partition);
     let trusted =
-        reachable_replicas(core, partition).filter(|node| core.suspects.nodes().all(|suspect| suspect != *node));
+        core.cluster.reachable_replicas(partition).filter(|node| core.suspects.nodes().all(|suspect| suspect != *node));
     can_prepare(&*view.routes, view.own, partition, quorum) && trusted.count() >= usize::from(quorum.w)
 }
 
@@ -166,7 +166,8 @@ impl<D: Disk> Execution<D> {
         let partition_at = |at: usize| (owned.start as usize + at % owned.len()) as u16;
         let available =
             (records.preferred..).take(owned.len()).filter(|at| is_record_available(core, partition_at(*at)));
-        let own = available.clone().find(|at| reachable_replicas(core, partition_at(*at)).next() == Some(view.own));
+        let own =
+            available.clone().find(|at| core.cluster.reachable_replicas(partition_at(*at)).next() == Some(view.own));
         records.preferred = own.or_else(|| available.clone().next()).unwrap_or(records.preferred);
         let partition = partition_at(records.preferred);
         let above = highest.max(records.last_clock).max(view.dead).max(self.store.engine().eviction_horizon(partition));

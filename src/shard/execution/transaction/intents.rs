@@ -23,7 +23,7 @@ use crate::shard::execution::Execution;
 use crate::shard::execution::batch::Batch;
 use crate::shard::execution::deferred::Folded;
 use crate::shard::execution::engine_key::EngineKey;
-use crate::shard::execution::object::{ReadObject, without_evicted, without_flushed};
+use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::own_writes::{OwnWrite, Written};
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::paxos::{Round, WriteSet, write_for};
@@ -142,11 +142,10 @@ impl<D: Disk> Execution<D> {
     /// Whether a value was flushed or evicted since its lock, or has expired and would come back.
     fn has_vanished(&self, core: &Core, round: &Round, object: &ReadObject<'_>, after: Option<Write<'_>>) -> bool {
         let Some(shown) = object.visible() else { return false };
-        let current = without_evicted(object.encoded(), self.engine().eviction_horizon(round.target().key.partition));
+        let current = without_removed(core, self.engine(), round.target().key.partition, object.encoded());
         let lives_on =
             |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
-        *without_flushed(&current, core.cluster.view.dead) != *object.encoded()
-            || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
+        *current != *object.encoded() || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
     }
 
     fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {

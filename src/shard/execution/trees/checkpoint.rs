@@ -344,7 +344,7 @@ impl<D: Disk> Execution<D> {
             idle_us < KEPT_US || state.delay_us.is_some()
         });
         for owner in idle {
-            self.tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint);
+            self.tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint, None);
         }
         self.renew_anchors(core);
     }

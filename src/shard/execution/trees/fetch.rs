@@ -18,6 +18,7 @@ use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::transaction::BatchMemory;
@@ -169,7 +170,7 @@ impl<D: Disk> Execution<D> {
             }
             fetch.wanted.pop();
             fetch.reads += 1;
-            self.trees.records.read(&key, Readers::Memory, Requester::Fetch(hash, id));
+            self.trees.records.read(OwnedKey::of(&key), Readers::Memory, Requester::Fetch(hash, id));
         }
         if fetch.reads > 0 {
             return;
@@ -231,7 +232,7 @@ impl<D: Disk> Execution<D> {
         };
         match readers.more() {
             _ if is_settled => {}
-            Some(more) => return self.trees.records.read(key, more, Requester::Fetch(hash, id)),
+            Some(more) => return self.trees.records.read(OwnedKey::of(key), more, Requester::Fetch(hash, id)),
             None => {
                 let why = match readers {
                     _ if is_unknown => Unavailable::Unreadable,

@@ -11,20 +11,19 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Need, Refusal};
+use annulus_engine::{Commit, Disk, Found, Key, Need, Refusal};
 use annulus_object::keyspace::Policy;
-use annulus_object::value::tree::{Anchor, PageId, PageWrite, VisitId, page_version};
+use annulus_object::value::tree::{Anchor, PageId, PageWrite, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
-use super::Trees;
 use super::checkpoint::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::protocol_requests::reachable_replicas;
 use crate::shard::execution::receipts::history_clock;
+use crate::shard::jobs::Sender;
 
 /// The most requests in flight in the replication protocol. They are outside the admission window, because writers wait
 /// for them.
@@ -38,7 +37,7 @@ const TRIES_MAX: u8 = 3;
 
 /// The copies that a read asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Readers {
+pub(in crate::shard::execution) enum Readers {
     /// None: the requester looks into this core's memory when its turn has come.
     Memory,
     One,
@@ -60,19 +59,26 @@ impl Readers {
 }
 
 /// The task that gets the result of an operation.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Requester {
+#[derive(Debug)]
+pub(in crate::shard::execution) enum Requester {
     /// With the hash of the owner.
     Fetch(u128, PageId),
     Checkpoint(CheckpointId),
-    Sweep(AnchorId),
-    /// With the number of the verification, and the page if it reads one.
-    Verification(u64, Option<VisitId>),
+    JobRead(Sender<RecordRead>),
+    JobWrite(Sender<Option<Clock>>),
+}
+
+/// The result of a job's read.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct RecordRead {
+    pub(super) readers: Readers,
+    /// `None` if too few of those replicas have answered.
+    pub(super) object: Option<Vec<u8>>,
 }
 
 /// The root that a page or an anchor is written for.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct RootVersion {
+pub(in crate::shard::execution) struct RootVersion {
     /// The birth of its collection; `None` on a standalone node.
     pub(super) birth: Option<Dot>,
     /// The clock of its write.
@@ -81,7 +87,7 @@ pub(super) struct RootVersion {
 
 /// A write of a record.
 #[derive(Debug)]
-pub(super) enum Update {
+pub(in crate::shard::execution) enum Update {
     Page(PageWrite, RootVersion),
     /// It keeps a higher ceiling. With `renews` the anchor is written even if it stays the same.
     Anchor {
@@ -180,7 +186,7 @@ pub(in crate::shard::execution) struct RecordOperation {
 
 /// The operations of a core.
 #[derive(Debug, Default)]
-pub(super) struct Records {
+pub(in crate::shard::execution) struct Records {
     queue: VecDeque<RecordOperation>,
     in_flight: usize,
     /// The operations that have begun in this iteration. A full log buffer counts as all.
@@ -211,14 +217,18 @@ impl Records {
     }
 
     /// Reads go before writes, because a client waits for them.
-    pub(super) fn read(&mut self, key: &Key<'_>, readers: Readers, requester: Requester) {
-        let action = Action::Read(readers);
-        self.queue.push_front(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0, loaded: None });
+    pub(in crate::shard::execution) fn read(&mut self, key: OwnedKey, readers: Readers, requester: Requester) {
+        self.queue.push_front(RecordOperation {
+            key,
+            action: Action::Read(readers),
+            requester,
+            tries: 0,
+            loaded: None,
+        });
     }
 
-    pub(super) fn write(&mut self, key: &Key<'_>, update: Update, requester: Requester) {
-        let action = Action::Write(update);
-        self.queue_write(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0, loaded: None });
+    pub(in crate::shard::execution) fn write(&mut self, key: OwnedKey, update: Update, requester: Requester) {
+        self.queue_write(RecordOperation { key, action: Action::Write(update), requester, tries: 0, loaded: None });
     }
 
     /// The renewal of an anchor goes before the pages that it protects. So does a segment, which each root repeats meanwhile.
@@ -238,11 +248,16 @@ impl Records {
         }
     }
 
+    fn end_write(&mut self, operation: RecordOperation, clock: Option<Clock>) {
+        self.end_round(operation.key.hash);
+        self.ended.push_back((operation.requester, clock));
+    }
+
     /// Fails the queued page writes of some checkpoints.
     pub(super) fn cancel_pages(&mut self, checkpoints: &BTreeSet<CheckpointId>) {
-        self.queue.retain(|operation| match (&operation.action, operation.requester) {
-            (Action::Write(Update::Page(..)), Requester::Checkpoint(id)) if checkpoints.contains(&id) => {
-                self.ended.push_back((operation.requester, None));
+        self.queue.retain(|operation| match (&operation.action, &operation.requester) {
+            (Action::Write(Update::Page(..)), Requester::Checkpoint(id)) if checkpoints.contains(id) => {
+                self.ended.push_back((Requester::Checkpoint(*id), None));
                 false
             }
             _ => true,
@@ -267,7 +282,7 @@ impl Records {
 
 fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
     core.cluster.is_standalone()
-        || reachable_replicas(core, partition).count() == core.cluster.view.routes.owners(partition).len()
+        || core.cluster.reachable_replicas(partition).count() == core.cluster.view.routes.owners(partition).len()
 }
 
 /// The quorum of an internal CASPaxos register.
@@ -283,7 +298,7 @@ fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
         Readers::Memory | Readers::One => 1,
         Readers::Majority => majority,
         Readers::AllReachable | Readers::All => {
-            u8::try_from(reachable_replicas(core, partition).count()).unwrap_or(n).clamp(1, n)
+            u8::try_from(core.cluster.reachable_replicas(partition).count()).unwrap_or(n).clamp(1, n)
         }
     };
     Quorum { n, r, w: majority, pr: if readers.more().is_none() { r } else { 0 }, pw: 0, dw: dw.min(majority) }
@@ -304,8 +319,8 @@ impl<D: Disk> Execution<D> {
             if let Some((requester, clock)) = records.ended.pop_front() {
                 match requester {
                     Requester::Checkpoint(id) => self.on_checkpoint_write(core, id, clock.is_some()),
-                    Requester::Sweep(anchor) => self.trees.on_sweep_write(core, anchor, clock),
-                    Requester::Fetch(..) | Requester::Verification(..) => unreachable!("it only reads"),
+                    Requester::JobWrite(job) => job.send(clock),
+                    Requester::Fetch(..) | Requester::JobRead(_) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
                 if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_standalone() {
@@ -324,9 +339,8 @@ impl<D: Disk> Execution<D> {
 
     fn begin_record(&mut self, core: &mut Core, mut operation: RecordOperation) {
         let key = operation.key.borrow();
-        let requester = operation.requester;
         let readers = match &mut operation.action {
-            Action::Read(Readers::Memory) => return self.on_record_read(core, &operation, None),
+            Action::Read(Readers::Memory) => return self.on_record_read(core, operation, None),
             Action::Read(readers) => {
                 if *readers == Readers::AllReachable && are_all_replicas_up(core, key.partition) {
                     *readers = Readers::All;
@@ -335,12 +349,12 @@ impl<D: Disk> Execution<D> {
             }
             Action::Write(update) if core.cluster.is_standalone() => {
                 match self.write_local(core, &key, update, operation.loaded.take()) {
-                    Ok(commit) => return self.trees.records.await_commit(commit, requester),
+                    Ok(commit) => return self.trees.records.await_commit(commit, operation.requester),
                     Err(NotWritten::Stalled) => {
                         self.trees.records.begun = usize::MAX;
                         return self.trees.records.queue.push_front(operation);
                     }
-                    Err(NotWritten::Failed) => return self.trees.records.ended.push_back((requester, None)),
+                    Err(NotWritten::Failed) => return self.trees.records.ended.push_back((operation.requester, None)),
                     Err(NotWritten::OnDisk) => operation.loaded = Some(Vec::new()),
                 }
                 Some(Readers::One)
@@ -349,7 +363,7 @@ impl<D: Disk> Execution<D> {
                 return self.trees.records.behind_round.push(operation);
             }
             Action::Write(_) if !self.trees.records.in_round.insert(key.hash) => {
-                return self.trees.records.ended.push_back((requester, None));
+                return self.trees.records.ended.push_back((operation.requester, None));
             }
             Action::Write(_) => {
                 operation.loaded = None;
@@ -358,7 +372,7 @@ impl<D: Disk> Execution<D> {
         };
         let owned = operation.key.clone();
         let mut quorum = quorum(core, key.partition, readers.unwrap_or(Readers::Majority));
-        if readers == Some(Readers::AllReachable) && matches!(requester, Requester::Verification(..)) {
+        if readers == Some(Readers::AllReachable) && matches!(operation.requester, Requester::JobRead(_)) {
             quorum.r = quorum.r.max(quorum.n / 2 + 1);
         }
         let key = owned.borrow();
@@ -407,17 +421,14 @@ impl<D: Disk> Execution<D> {
         Ok(engine.hurry_commit(key))
     }
 
-    fn on_record_read(&mut self, core: &mut Core, operation: &RecordOperation, object: Option<&[u8]>) {
+    fn on_record_read(&mut self, core: &mut Core, operation: RecordOperation, object: Option<&[u8]>) {
         let Action::Read(readers) = operation.action else { unreachable!("the operation reads") };
         match operation.requester {
             Requester::Fetch(hash, id) => {
                 self.on_page_read(core, (hash, id), (&operation.key.borrow(), readers), object)
             }
-            Requester::Sweep(anchor) => self.on_sweep_read(core, anchor, object),
-            Requester::Verification(id, page) => {
-                self.on_verification_read(core, id, page, &operation.key.borrow(), readers, object);
-            }
-            Requester::Checkpoint(_) => unreachable!("a checkpoint only writes"),
+            Requester::JobRead(job) => job.send(RecordRead { readers, object: object.map(<[u8]>::to_vec) }),
+            Requester::Checkpoint(_) | Requester::JobWrite(_) => unreachable!("it only writes"),
         }
     }
 
@@ -432,8 +443,8 @@ impl<D: Disk> Execution<D> {
         let Action::Write(update) = &mut operation.action else {
             self.trees.records.in_flight -= 1;
             // A snapshot's records must not be from fewer replicas than were asked for (rule P8).
-            let counts = reach == Reach::Owners || !matches!(operation.requester, Requester::Verification(..));
-            return self.on_record_read(core, &operation, counts.then_some(bytes));
+            let counts = reach == Reach::Owners || !matches!(operation.requester, Requester::JobRead(_));
+            return self.on_record_read(core, operation, counts.then_some(bytes));
         };
         if let Some(loaded) = &mut operation.loaded {
             loaded.extend_from_slice(bytes);
@@ -457,7 +468,7 @@ impl<D: Disk> Execution<D> {
             (decision, _) => {
                 let clock = matches!(decision, Decision::Keep).then(|| object.highest());
                 self.tell(core, Event::Release { claim: proposer, hash: key.hash });
-                return self.trees.end_record_round(&operation, clock);
+                return self.trees.records.end_write(operation, clock);
             }
         };
         // The write gets a dot above its root's. A tombstone that covers more than it has read stays until the GC
@@ -496,20 +507,12 @@ impl<D: Disk> Execution<D> {
         let records = &mut self.trees.records;
         if let Action::Read(_) = operation.action {
             records.in_flight -= 1;
-            self.on_record_read(core, &operation, None);
+            self.on_record_read(core, operation, None);
         } else if clock.is_none() && operation.tries < TRIES_MAX {
             records.end_round(operation.key.hash);
             records.queue_write(operation);
         } else {
-            self.trees.end_record_round(&operation, clock);
+            self.trees.records.end_write(operation, clock);
         }
-    }
-}
-
-impl Trees {
-    fn end_record_round(&mut self, operation: &RecordOperation, clock: Option<Clock>) {
-        let records = &mut self.records;
-        records.end_round(operation.key.hash);
-        records.ended.push_back((operation.requester, clock));
     }
 }

@@ -1,27 +1,14 @@
 //! Delays the checkpoints of a tree whose pages are overwritten before a snapshot has read them, as pre-copy migration
 //! throttles a guest that dirties its memory too fast. Writes go on into the redo log, and wait only if that fills up.
 //!
-//! The snapshot's core repeats its request to all members at each tick. No safety depends on it.
-//!
-//! ```text
-//! Channel::Anchors    2 | hash of the owner u128        little-endian
-//! ```
+//! The snapshot's core repeats its request to all members every few milliseconds. No safety depends on it.
 
 use std::collections::BTreeMap;
 
-use annulus_cluster::base::feature::Feature;
-use annulus_cluster::placement::route::Routes;
-
 use super::checkpoint::CheckpointId;
 use super::records::{Records, Requester};
-use crate::node::view::coverage::core_at;
-use crate::peers::Channel;
 use crate::shard::core::Core;
-use crate::shard::execution::Answers;
-use crate::shard::execution::owned_key::OwnedKey;
 
-/// The first byte of a request.
-pub(super) const THROTTLE: u8 = 2;
 /// A request holds for this long.
 const LEASE_US: u64 = 100_000;
 
@@ -40,20 +27,6 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Asks every member, this one included, to delay the checkpoints of a key.
-    pub(super) fn request(&mut self, core: &Core, answers: &mut impl Answers, owner: &OwnedKey) {
-        let view = &core.cluster.view;
-        let request = [&[THROTTLE][..], &owner.hash.to_le_bytes()].concat();
-        for node in view.members.iter().filter(|member| member.is_up).map(|member| member.node) {
-            if node == view.own {
-                self.on_request(core, owner.hash);
-            } else if view.routes.supports_with(node, Feature::AnchorLists) {
-                let peer = core_at(view, &core.map, node, owner.partition);
-                answers.send(core, peer, core.cluster.address(node), Channel::Anchors, &request);
-            }
-        }
-    }
-
     pub(super) fn on_request(&mut self, core: &Core, owner: u128) {
         self.leases.insert(owner, core.now_us() + LEASE_US);
     }

@@ -31,7 +31,7 @@ pub(in crate::shard::execution::trees) const RENEWAL_US: u64 = 10_000_000;
 pub(super) type Plan = (Checkpoint, Progress);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::shard::execution::trees) struct CheckpointId {
+pub(in crate::shard::execution) struct CheckpointId {
     tree: TreeId,
     serial: u64,
 }
@@ -120,7 +120,7 @@ impl Running {
         let update = Update::Anchor { anchor, root: self.root, renews: self.phase != Phase::Anchor };
         self.writes += 1;
         let name = InternalName::Anchor(self.id.tree).encode();
-        records.write(&engine.key(&name, owner.partition), update, Requester::Checkpoint(self.id));
+        records.write(OwnedKey::of(&engine.key(&name, owner.partition)), update, Requester::Checkpoint(self.id));
     }
 }
 
@@ -228,7 +228,11 @@ impl<D: Disk> Execution<D> {
             core.counts.add(if page.frees() { Metric::PagesFreed } else { Metric::PagesWritten }, 1);
             core.counts.add(Metric::SegmentsWritten, page.is_segment().into());
             let name = InternalName::Page(tree, page.id.number).encode();
-            records.write(&engine.key(&name, partition), Update::Page(page, root), Requester::Checkpoint(id));
+            records.write(
+                OwnedKey::of(&engine.key(&name, partition)),
+                Update::Page(page, root),
+                Requester::Checkpoint(id),
+            );
         }
         if running.writes > 0 {
             return;
