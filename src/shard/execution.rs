@@ -508,7 +508,7 @@ impl<D: Disk> Execution<D> {
         self.store.tick(core.store_now());
         self.follow_admission();
         self.local.is_gate_closed = core.cluster.is_standalone() && core.node.transaction_gate.is_closed();
-        self.tick_redo();
+        self.transactions.tick_redo(self.store.engine_mut());
         self.tick_folds(core);
         self.tick_removals(core);
         self.reread_watched(core);

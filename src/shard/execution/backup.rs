@@ -5,7 +5,7 @@
 
 use annulus_base::bytes::put_varint;
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Engine};
 use annulus_net::resp::writer;
 
 use super::Execution;
@@ -16,6 +16,16 @@ use crate::shard::core::Core;
 
 /// The index entries that one VERSIONS looks at.
 const STEP_KEYS: usize = 1024;
+
+fn list_versions<D: Disk>(core: &Core, engine: &Engine<D>, partition: u16, from: u64, out: &mut Vec<u8>) {
+    let mut reply = Vec::new();
+    let mut keys = Vec::new();
+    let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
+    let next = engine.scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put);
+    put_varint(&mut reply, next.unwrap_or(0));
+    reply.append(&mut keys);
+    writer::bulk(out, &reply);
+}
 
 impl<D: Disk> Execution<D> {
     pub(super) fn list_replica(
@@ -31,7 +41,7 @@ impl<D: Disk> Execution<D> {
                 Ok(self.start_naming(core, request, entries, to, out))
             }
             _ => {
-                self.list_versions(core, partition, backup::cursor(request.args)?, out);
+                list_versions(core, self.engine(), partition, backup::cursor(request.args)?, out);
                 Ok(Reply::Ready)
             }
         });
@@ -39,16 +49,6 @@ impl<D: Disk> Execution<D> {
             writer::error(out, &text);
             Reply::Ready
         })
-    }
-
-    fn list_versions(&self, core: &Core, partition: u16, from: u64, out: &mut Vec<u8>) {
-        let mut reply = Vec::new();
-        let mut keys = Vec::new();
-        let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
-        let next = self.engine().scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put);
-        put_varint(&mut reply, next.unwrap_or(0));
-        reply.append(&mut keys);
-        writer::bulk(out, &reply);
     }
 }
 

@@ -13,7 +13,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::batch::{Missing, run_handler};
-use super::key_queue::{Blocked, Mode, Position, Waiting};
+use super::key_queue::{Blocked, KeyQueues, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task};
 use super::task_queues::BatchState;
@@ -34,6 +34,24 @@ fn count_use(usage: &mut KeyspaceUsage, request: &Request<'_>) {
         usage.written_bytes += request.args[1..].iter().map(|argument| argument.len() as u64).sum::<u64>();
     } else {
         usage.reads += 1;
+    }
+}
+
+/// Skips the blind writes at the front of a queue that the next command replaces.
+fn supersede_writes(core: &mut Core, queues: &mut KeyQueues, id: QueueId) {
+    if queues.waiting(id).nth(1).is_none() || !queues.is_idle(id) {
+        return;
+    }
+    let rules = |waiting: &Waiting| (waiting.command.asker.consistency, waiting.command.policy);
+    let first_rules = queues.waiting(id).next().map(rules);
+    let is_alike = |waiting: &&Waiting| Some(rules(waiting)) == first_rules;
+    let mut out = Vec::new();
+    let alike = queues.waiting(id).take_while(is_alike);
+    let writes = alike.take_while(|waiting| is_plain_set(core, &waiting.command, &mut out)).count();
+    for _ in 1..writes {
+        let first = &queues.waiting(id).next().expect("it was counted").command;
+        core.count_call(first.row, &first.arguments(), writer::OK);
+        queues.supersede_first(id);
     }
 }
 
@@ -297,7 +315,7 @@ impl<D: Disk> Execution<D> {
     ) {
         core.start_timing();
         if !core.cluster.is_standalone() {
-            self.supersede_writes(core, id);
+            supersede_writes(core, &mut self.queues, id);
         }
         while let Some(first) = self.queues.take_first(id) {
             let to = first.command.to;
@@ -322,24 +340,6 @@ impl<D: Disk> Execution<D> {
             if escalation::is_likely(core, &first.command) {
                 self.queues.make_exclusive(id);
             }
-        }
-    }
-
-    /// Skips the blind writes at the front of a queue that the next command replaces.
-    fn supersede_writes(&mut self, core: &mut Core, id: QueueId) {
-        if self.queues.waiting(id).nth(1).is_none() || !self.queues.is_idle(id) {
-            return;
-        }
-        let rules = |waiting: &Waiting| (waiting.command.asker.consistency, waiting.command.policy);
-        let first_rules = self.queues.waiting(id).next().map(rules);
-        let is_alike = |waiting: &&Waiting| Some(rules(waiting)) == first_rules;
-        let mut out = Vec::new();
-        let alike = self.queues.waiting(id).take_while(is_alike);
-        let writes = alike.take_while(|waiting| is_plain_set(core, &waiting.command, &mut out)).count();
-        for _ in 1..writes {
-            let first = &self.queues.waiting(id).next().expect("it was counted").command;
-            core.count_call(first.row, &first.arguments(), writer::OK);
-            self.queues.supersede_first(id);
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_engine::{Disk, Key, PinnedKey, ScanEntry};
+use annulus_engine::{Disk, Engine, Key, PinnedKey, ScanEntry};
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::transaction::{CommitRecord, Intent};
 use annulus_object::value::{self, or_map};
@@ -73,6 +73,11 @@ pub(super) fn collected(object: &ReadObject<'_>, horizon: Clock, clock: Clock) -
     )
 }
 
+/// No deferred write can still reach a standalone node.
+fn horizon_for_folds<D: Disk>(core: &Core, engine: &Engine<D>, partition: u16) -> Clock {
+    if core.cluster.is_standalone() { Clock::MAX } else { engine.floor(partition) }
+}
+
 impl<D: Disk> Execution<D> {
     /// Begins rounds for some of the keys that need one, and whose majority is reachable.
     pub(super) fn tick_folds(&mut self, core: &mut Core) {
@@ -108,13 +113,13 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// No deferred write can still reach a standalone node.
-    fn horizon_for_folds(&self, core: &Core, partition: u16) -> Clock {
-        if core.cluster.is_standalone() { Clock::MAX } else { self.engine().floor(partition) }
-    }
-
     fn propose_fold(&mut self, core: &Core, key: Key<'_>) {
-        self.tasks.propose_task(core, key, TaskKind::Fold(self.horizon_for_folds(core, key.partition)), None);
+        self.tasks.propose_task(
+            core,
+            key,
+            TaskKind::Fold(horizon_for_folds(core, self.store.engine(), key.partition)),
+            None,
+        );
     }
 
     /// Returns false if the disk takes no further read now. Skipping the key would skip it in every scan.
@@ -155,7 +160,9 @@ impl<D: Disk> Execution<D> {
         {
             return self.transactions.sweep_record(core, key.partition, record);
         }
-        let is_due = object.next_collection().is_some_and(|due| due <= self.horizon_for_folds(core, key.partition));
+        let is_due = object
+            .next_collection()
+            .is_some_and(|due| due <= horizon_for_folds(core, self.store.engine(), key.partition));
         let has_garbage = is_due && !object.has_rivals() || object.has_obsolete_pinned();
         if object.deferred().next().is_some() || is_first && has_garbage {
             self.propose_fold(core, key);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Key};
 
-use super::key_queue::{Blocked, Mode, Position, Waiting};
+use super::key_queue::{Blocked, KeyQueues, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
@@ -55,6 +55,13 @@ fn place_of(to: ReplyTo) -> Place {
 fn sort_repeated_reads(tasks: &mut [Task]) {
     let count = tasks.iter().take_while(|task| task.read_number.is_some()).count();
     tasks[..count].sort_by_key(|task| task.read_number);
+}
+
+/// The later parts of a command that names a key several times. They get their memory together, or all clients' replies
+/// would grow in step and none would leave.
+fn repetitions(queues: &KeyQueues, queue: QueueId, to: ReplyTo) -> impl Iterator<Item = ReplyTo> {
+    let is_part = move |other: &ReplyTo| matches!(place_of(to), Place::PartOf(_)) && place_of(*other) == place_of(to);
+    queues.waiting(queue).map(|waiting| waiting.command.to).take_while(is_part)
 }
 
 impl<D: Disk> Execution<D> {
@@ -110,7 +117,7 @@ impl<D: Disk> Execution<D> {
             let MemoryWaiter::Command(command) = self.memory_waiters.get(ticket) else { unreachable!("it was held") };
             let bytes = core.reservations.of(command.to).expect("its reservation was refused").needed_bytes;
             let mut parts = 1;
-            for repetition in self.repetitions(command.queue(), command.to) {
+            for repetition in repetitions(&self.queues, command.queue(), command.to) {
                 core.reservations.give_back(repetition);
                 parts += 1;
             }
@@ -120,14 +127,6 @@ impl<D: Disk> Execution<D> {
             let place = place_of(command.to);
             budget.enqueue(MemoryRequest { client, place, core: core.number, ticket, bytes }, core.now_us());
         }
-    }
-
-    /// The later parts of a command that names a key several times. They get their memory together, or all clients' replies
-    /// would grow in step and none would leave.
-    fn repetitions(&self, queue: QueueId, to: ReplyTo) -> impl Iterator<Item = ReplyTo> {
-        let is_part =
-            move |other: &ReplyTo| matches!(place_of(to), Place::PartOf(_)) && place_of(*other) == place_of(to);
-        self.queues.waiting(queue).map(|waiting| waiting.command.to).take_while(is_part)
     }
 
     /// Queues a client's task.
@@ -229,7 +228,7 @@ impl<D: Disk> Execution<D> {
                 MemoryWaiter::Command(command) => {
                     let id = command.queue();
                     core.node.abandoned_pops.on_resumed(std::iter::once(command.asker.client));
-                    core.reservations.grant(command.to, self.repetitions(id, command.to), reservation);
+                    core.reservations.grant(command.to, repetitions(&self.queues, id, command.to), reservation);
                     self.tasks.bytes -= command.bytes();
                     self.queues.wait(id, Waiting { command, since_us: core.now_us() }, Position::First);
                     if !mutated(Mutation::MemoryWaiterOvertaken) {

@@ -4,16 +4,14 @@
 //! Invariant: a delete keeps the marks of runs. Only a value of another kind replaces them (rule D8).
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_engine::Disk;
 use annulus_object::value::field_expiry::key_expiry_ms;
 use annulus_object::value::or_map::{Edits, OrMap, Update};
 use annulus_object::value::{self, Collection};
 
-use super::Execution;
 use super::deferred::{in_cluster_format, random_id};
 use super::object::ReadObject;
 use super::paxos::{Round, WriteSet};
-use super::proposer_ids::WriteId;
+use super::proposer_ids::{ProposerIds, WriteId};
 use crate::commands::draft::{Change, NewValue};
 use crate::shard::core::Core;
 
@@ -34,41 +32,39 @@ fn expand(write_set: &mut WriteSet, object: &ReadObject<'_>, map: &OrMap<'_>) {
     write_set.change = Change::Set { value: NewValue::Collection(packed), expires_at_ms };
 }
 
-impl<D: Disk> Execution<D> {
-    /// Gives a round's change the stored form of a merging collection, if it is of a hash or a set.
-    pub(super) fn add_versions(
-        &mut self,
-        core: &mut Core,
-        round: &mut Round,
-        object: &ReadObject<'_>,
-        write_set: &mut WriteSet,
-        edits: &Edits,
-    ) {
-        let now_ms = object.now_ms;
-        let tree_map = write_set.tree_map.take();
-        let old = tree_map.as_deref().and_then(value::collection_of).map(OrMap::of).or_else(|| object.merging_map());
-        let absent = || Some(OrMap::absent(write_set.change.collection_type()?, now_ms));
-        let Some(mut map) = old.or_else(absent).map(|map| in_cluster_format(core, map)) else { return };
-        expand(write_set, object, &map);
-        let Some(of_type) = write_set.change.collection_type().filter(|new| new.is_mergeable()) else { return };
-        let Change::Set { value: NewValue::Collection(stored), expires_at_ms } = &mut write_set.change else { return };
-        let Some(new) = value::collection_of(stored) else {
-            if map.has_marks() && map.of_type() == of_type {
-                *stored = map.attach_to_root(stored);
-            }
-            return;
-        };
-        let id = round.doubt.as_ref().and_then(|doubt| doubt.write_id).unwrap_or_else(|| WriteId {
-            tag: map.new_tag(now_ms, random_id(core)),
-            proposer: self.proposer_ids.get_or_insert(round.hash, || random_id(core)),
-        });
-        round.write_id = Some(id);
-        let default_expiry_ms = round.target().policy.default_expiry_ms(core.now.unix_ms);
-        let expires_at_ms = key_expiry_ms(stored, *expires_at_ms);
-        map.commit(&Update::new(new, edits, id.tag, now_ms).expiring(expires_at_ms, default_expiry_ms), id.proposer);
-        let is_needless = map.is_empty() && !map.has_marks();
-        let mut encoded = if is_needless { Collection::empty(of_type).packed().to_vec() } else { map.encode() };
-        value::set_only_removes(&mut encoded, value::only_removes(stored));
-        *stored = encoded;
-    }
+/// Gives a round's change the stored form of a merging collection, if it is of a hash or a set.
+pub(super) fn add_versions(
+    core: &mut Core,
+    proposer_ids: &mut ProposerIds,
+    round: &mut Round,
+    object: &ReadObject<'_>,
+    write_set: &mut WriteSet,
+    edits: &Edits,
+) {
+    let now_ms = object.now_ms;
+    let tree_map = write_set.tree_map.take();
+    let old = tree_map.as_deref().and_then(value::collection_of).map(OrMap::of).or_else(|| object.merging_map());
+    let absent = || Some(OrMap::absent(write_set.change.collection_type()?, now_ms));
+    let Some(mut map) = old.or_else(absent).map(|map| in_cluster_format(core, map)) else { return };
+    expand(write_set, object, &map);
+    let Some(of_type) = write_set.change.collection_type().filter(|new| new.is_mergeable()) else { return };
+    let Change::Set { value: NewValue::Collection(stored), expires_at_ms } = &mut write_set.change else { return };
+    let Some(new) = value::collection_of(stored) else {
+        if map.has_marks() && map.of_type() == of_type {
+            *stored = map.attach_to_root(stored);
+        }
+        return;
+    };
+    let id = round.doubt.as_ref().and_then(|doubt| doubt.write_id).unwrap_or_else(|| WriteId {
+        tag: map.new_tag(now_ms, random_id(core)),
+        proposer: proposer_ids.get_or_insert(round.hash, || random_id(core)),
+    });
+    round.write_id = Some(id);
+    let default_expiry_ms = round.target().policy.default_expiry_ms(core.now.unix_ms);
+    let expires_at_ms = key_expiry_ms(stored, *expires_at_ms);
+    map.commit(&Update::new(new, edits, id.tag, now_ms).expiring(expires_at_ms, default_expiry_ms), id.proposer);
+    let is_needless = map.is_empty() && !map.has_marks();
+    let mut encoded = if is_needless { Collection::empty(of_type).packed().to_vec() } else { map.encode() };
+    value::set_only_removes(&mut encoded, value::only_removes(stored));
+    *stored = encoded;
 }

@@ -12,6 +12,7 @@
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
+use annulus_engine::{Disk, Engine};
 use annulus_object::Dot;
 use smallvec::SmallVec;
 
@@ -42,6 +43,12 @@ impl OwnWrite {
     /// Whether it wrote a value that has not expired.
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         !(1..=now_ms).contains(&self.absent_from_ms)
+    }
+
+    /// Whether a cache has evicted it, so that a read need not show it.
+    #[inline]
+    pub(super) fn is_evicted<D: Disk>(&self, engine: &Engine<D>, partition: u16) -> bool {
+        self.dot.clock <= engine.eviction_horizon(partition)
     }
 
     /// Whether it wrote a value that has expired, and that replicas may have dropped.

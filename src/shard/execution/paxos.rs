@@ -353,9 +353,10 @@ impl<D: Disk> Execution<D> {
     fn read_round(&mut self, core: &Core, mut round: Round, deadline_us: u64) {
         let target = round.tasks[0].target();
         let token = self.operations.begin_round(core, target, WriteFacts::default());
-        round.own = self.own_write(core, target.asker.client, round.hash);
+        round.own = self.own_writes.last_unflushed(core, target.asker.client, round.hash);
         round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
-        let awaited = round.own.and_then(|own| self.awaited_write(core, target, own, round.tasks[0].repairs));
+        let awaited =
+            round.own.and_then(|own| self.cart_cache.awaited_write(core, target, own, round.tasks[0].repairs));
         let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
@@ -396,7 +397,8 @@ impl<D: Disk> Execution<D> {
             }
         }
         // A FLUSHALL or an eviction may have removed that write since.
-        let own = round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(partition, *own));
+        let own =
+            round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !own.is_evicted(self.engine(), partition));
         let misses_last = own.is_some_and(|own| misses_own_write(core, &object, reach, own));
         if misses_last || self.misses_cart_write(core, round.target(), &object, reach) {
             self.release(core, &round);
@@ -450,7 +452,7 @@ impl<D: Disk> Execution<D> {
             Ok(_) if is_late && !last.is_long && round.prepare.is_some() && round.long_reply.is_none() => {
                 last.is_long = true;
                 self.release(core, &round);
-                self.wait_for_worker(round);
+                self.worker.repeat_when_free(&mut self.tasks, round);
             }
             Err(Missing::Thread(command)) => self.detach(core, round, &object, reach, command),
             Err(Missing::Tree(open, _)) if round.outlasts_fetch(&open) => {
@@ -540,7 +542,7 @@ impl<D: Disk> Execution<D> {
         for task in &mut round.tasks {
             core.notifier.commit(None, std::mem::take(&mut task.events));
             let Some((written, command)) = written.zip(task.command()) else { continue };
-            self.note_own_write(core, command.target(), written);
+            self.own_writes.note_with_cart(core, &self.cart_cache, command.target(), written);
             if matches!(task.kind, TaskKind::Run(_)) && command.carries_context() {
                 task.reply = written.with_attribute(round.hash, &task.reply);
             }

@@ -24,7 +24,7 @@ use super::deferred::{Folded, is_cart};
 use super::engine_key::EngineKey;
 use super::object::{ReadObject, blind_write, without_removed};
 use super::operations::{BlindWrite, CartRead, Operation, Purpose, Reader, WriteFacts};
-use super::own_writes::{OwnWrite, Written, misses_own_write};
+use super::own_writes::{OwnWrite, OwnWrites, Written, misses_own_write};
 use super::owned_key::OwnedKey;
 use super::protocol_requests::{get_request, put_request};
 use super::request::{Parked, QueueId, Reply, ReplyBytes, ReplyTo, Request, Target};
@@ -41,19 +41,24 @@ use crate::config::EventClasses;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
+#[inline(always)]
+fn blind_put<'a>(
+    core: &Core,
+    own_writes: &OwnWrites,
+    token: ClientToken,
+    request: &'a Request<'a>,
+    write: Write<'a>,
+) -> Put<'a> {
+    let own = own_writes.last_unflushed(core, request.asker.client, request.the_key().hash);
+    let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
+    Put {
+        own_last: own.map(|own| own.dot),
+        own_is_alone: own.is_some_and(|own| own.has_no_siblings),
+        ..put_request(core, token, request.target(), write)
+    }
+}
+
 impl<D: Disk> Execution<D> {
-    /// The connection's last write of a key, unless a FLUSHALL has removed it.
-    #[inline]
-    pub(super) fn own_write(&self, core: &Core, client: u64, hash: u128) -> Option<OwnWrite> {
-        self.own_writes.last(client, hash).filter(|own| own.dot.clock > core.cluster.view.dead)
-    }
-
-    /// Whether a cache has evicted a write, so that a read need not show it.
-    #[inline]
-    pub(super) fn is_evicted(&self, partition: u16, own: OwnWrite) -> bool {
-        own.dot.clock <= self.engine().eviction_horizon(partition)
-    }
-
     /// Begins a GET. It is counted here, where its arguments are known.
     #[inline]
     pub(super) fn get(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo) -> Reply {
@@ -76,7 +81,7 @@ impl<D: Disk> Execution<D> {
             self.begin_cart_read(core, request.target(), reader, 0, to);
             return Reply::Later;
         }
-        let own = self.own_write(core, request.asker.client, request.the_key().hash);
+        let own = self.own_writes.last_unflushed(core, request.asker.client, request.the_key().hash);
         let is_sloppy = may_be_sloppy(&reader);
         self.send_read(core, request.target(), Purpose::Read(reader, own), own, is_sloppy, to);
         Reply::Later
@@ -86,8 +91,8 @@ impl<D: Disk> Execution<D> {
         let Target { key, asker, policy } = target;
         let is_sloppy = may_be_sloppy(&reader);
         let read = Box::new(CartRead { reader, key: OwnedKey::of(&key), asker, policy: *policy, repairs });
-        let own = self.own_write(core, asker.client, key.hash);
-        let awaited = own.and_then(|own| self.awaited_write(core, target, own, repairs));
+        let own = self.own_writes.last_unflushed(core, asker.client, key.hash);
+        let awaited = own.and_then(|own| self.cart_cache.awaited_write(core, target, own, repairs));
         self.send_read(core, target, Purpose::CartRead(read), awaited, is_sloppy, to);
     }
 
@@ -121,19 +126,8 @@ impl<D: Disk> Execution<D> {
         let events = core.collections.events.take();
         let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply), events });
         let token = self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(blind));
-        let put = self.blind_put(core, token, request, write);
+        let put = blind_put(core, &self.own_writes, token, request, write);
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
-    }
-
-    #[inline(always)]
-    fn blind_put<'a>(&self, core: &Core, token: ClientToken, request: &'a Request<'a>, write: Write<'a>) -> Put<'a> {
-        let own = self.own_write(core, request.asker.client, request.the_key().hash);
-        let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
-        Put {
-            own_last: own.map(|own| own.dot),
-            own_is_alone: own.is_some_and(|own| own.has_no_siblings),
-            ..put_request(core, token, request.target(), write)
-        }
     }
 
     /// Runs DYN.GET, DYN.PUT or DYN.DEL.
@@ -191,7 +185,7 @@ impl<D: Disk> Execution<D> {
         let token =
             self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::VersionedWrite(events));
         let put = match seen {
-            None => self.blind_put(core, token, request, *write),
+            None => blind_put(core, &self.own_writes, token, request, *write),
             // A write with a context replaces only the versions that came with it.
             Some(seen) => Put {
                 context: Some(&seen.context),
@@ -307,7 +301,7 @@ impl<D: Disk> Execution<D> {
         }
         let reader = match purpose {
             Purpose::Read(_, Some(own))
-                if !self.is_evicted(partition, own) && misses_own_write(core, &object, reach, own) =>
+                if !own.is_evicted(self.engine(), partition) && misses_own_write(core, &object, reach, own) =>
             {
                 return self.fail(core, answers, id, to, Failure::ReadTimeout);
             }
@@ -472,7 +466,7 @@ impl<D: Disk> Execution<D> {
         let own = written.own;
         self.own_writes.note(client, hash, own);
         if is_cart {
-            self.note_cart_write(core, client, hash, written);
+            self.own_writes.note_cart_write(core, &self.cart_cache, client, hash, written);
         }
         let Some(mut blind) = blind else {
             let mut reply = Vec::new();

@@ -17,14 +17,14 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Engine};
 use annulus_object::{Actor, ContextView, Dot, ObjectView};
 
 use super::Execution;
-use super::cart_cache::CachedObject;
+use super::cart_cache::{CachedObject, CartCache};
 use super::deferred::is_cart;
 use super::object::ReadObject;
-use super::own_writes::{CartWrite, OwnWrite, Written, misses_own_write};
+use super::own_writes::{CartWrite, OwnWrite, OwnWrites, Written, misses_own_write};
 use super::paxos::Round;
 use super::request::Target;
 use crate::node::telemetry::metrics::Metric;
@@ -33,24 +33,37 @@ use crate::shard::core::Core;
 /// The most repairs for one command. The reachable nodes may change between a repair and the next read.
 const REPAIRS_MAX: u8 = 3;
 
-impl<D: Disk> Execution<D> {
+impl OwnWrites {
+    /// The connection's last write of a key, unless a FLUSHALL has removed it.
+    #[inline]
+    pub(super) fn last_unflushed(&self, core: &Core, client: u64, hash: u128) -> Option<OwnWrite> {
+        self.last(client, hash).filter(|own| own.dot.clock > core.cluster.view.dead)
+    }
+
     /// Records a connection's acknowledged write.
     #[inline]
-    pub(super) fn note_own_write(&mut self, core: &Core, target: Target<'_>, written: Written<'_>) {
-        self.own_writes.note(target.asker.client, target.key.hash, written.own);
+    pub(super) fn note_with_cart(&mut self, core: &Core, carts: &CartCache, target: Target<'_>, written: Written<'_>) {
+        self.note(target.asker.client, target.key.hash, written.own);
         if is_cart(core, target.policy) {
-            self.note_cart_write(core, target.asker.client, target.key.hash, written);
+            self.note_cart_write(core, carts, target.asker.client, target.key.hash, written);
         }
     }
 
     /// Adds a write that `OwnWrites::note` has just recorded to those that the connection's reads have to cover.
-    pub(super) fn note_cart_write(&mut self, core: &Core, client: u64, hash: u128, written: Written<'_>) {
+    pub(super) fn note_cart_write(
+        &mut self,
+        core: &Core,
+        carts: &CartCache,
+        client: u64,
+        hash: u128,
+        written: Written<'_>,
+    ) {
         // An older coordinator returns no object, so the check would refuse clients that it serves.
         if !core.cluster.view.routes.supports(Feature::WrittenObjects) || mutated(Mutation::NewerCartWriteSuffices) {
             return;
         }
         let OwnWrite { dot, absent_from_ms, .. } = written.own;
-        let new = match self.cart_cache.of(hash).find_map(|(_, cached)| cached.view().sibling(dot)) {
+        let new = match carts.of(hash).find_map(|(_, cached)| cached.view().sibling(dot)) {
             // A concurrent delete may drop a rewrite, and leave no trace of it (rule S17).
             Some(sibling) if dot.actor != Actor::CLAIMS && sibling.copy_of().is_some() => return,
             Some(sibling) => CartWrite::new(dot, sibling.ends_at_ms),
@@ -62,9 +75,27 @@ impl<D: Disk> Execution<D> {
             let precedes = old.dot.actor == dot.actor && old.dot <= dot && old.until_ms <= new.until_ms;
             precedes || replaced.covers(old.dot) || mutated(Mutation::OnlyLastCartWriteChecked)
         };
-        self.own_writes.add_cart_write(client, hash, new, |old| old.until_ms > core.now.unix_ms && !is_implied(old));
+        self.add_cart_write(client, hash, new, |old| old.until_ms > core.now.unix_ms && !is_implied(old));
     }
 
+    /// The connection's writes that the read of a cart lacks.
+    fn missed_cart_writes<D: Disk>(
+        &self,
+        core: &Core,
+        engine: &Engine<D>,
+        target: Target<'_>,
+        object: &ReadObject<'_>,
+        reach: Reach,
+    ) -> Vec<Dot> {
+        let client = target.asker.client;
+        let hash = target.key.hash;
+        let last = self.last(client, hash).filter(|own| misses_own_write(core, object, reach, *own));
+        let dots = self.cart_writes(client, hash, core.now.unix_ms).chain(last.map(|own| own.dot));
+        dots.filter(|dot| !object.covers(*dot) && is_traceable(core, engine, target.key.partition, *dot)).collect()
+    }
+}
+
+impl CartCache {
     /// The write for which a read asks further nodes. A repair from the cache is faster than a wait for silent ones.
     #[inline]
     pub(super) fn awaited_write(
@@ -74,26 +105,17 @@ impl<D: Disk> Execution<D> {
         own: OwnWrite,
         repairs: u8,
     ) -> Option<OwnWrite> {
-        let can_repair =
-            is_cart(core, target.policy) && repairs == 0 && self.cart_cache.covers(target.key.hash, own.dot);
+        let can_repair = is_cart(core, target.policy) && repairs == 0 && self.covers(target.key.hash, own.dot);
         (!can_repair).then_some(own)
     }
+}
 
-    /// Whether no FLUSHALL, GC horizon or eviction that this core knows may have removed all traces of a write.
-    fn is_traceable(&self, core: &Core, partition: u16, dot: Dot) -> bool {
-        let engine = self.engine();
-        dot.clock > core.cluster.view.dead.max(engine.floor(partition)).max(engine.eviction_horizon(partition))
-    }
+/// Whether no FLUSHALL, GC horizon or eviction that this core knows may have removed all traces of a write.
+fn is_traceable<D: Disk>(core: &Core, engine: &Engine<D>, partition: u16, dot: Dot) -> bool {
+    dot.clock > core.cluster.view.dead.max(engine.floor(partition)).max(engine.eviction_horizon(partition))
+}
 
-    /// The connection's writes that the read of a cart lacks.
-    fn missed_cart_writes(&self, core: &Core, target: Target<'_>, object: &ReadObject<'_>, reach: Reach) -> Vec<Dot> {
-        let client = target.asker.client;
-        let hash = target.key.hash;
-        let last = self.own_writes.last(client, hash).filter(|own| misses_own_write(core, object, reach, *own));
-        let dots = self.own_writes.cart_writes(client, hash, core.now.unix_ms).chain(last.map(|own| own.dot));
-        dots.filter(|dot| !object.covers(*dot) && self.is_traceable(core, target.key.partition, *dot)).collect()
-    }
-
+impl<D: Disk> Execution<D> {
     /// Whether a command has to be refused because its key is a cart, and the read lacks a write of its connection.
     #[inline]
     pub(super) fn misses_cart_write(
@@ -103,7 +125,8 @@ impl<D: Disk> Execution<D> {
         object: &ReadObject<'_>,
         reach: Reach,
     ) -> bool {
-        is_cart(core, target.policy) && !self.missed_cart_writes(core, target, object, reach).is_empty()
+        is_cart(core, target.policy)
+            && !self.own_writes.missed_cart_writes(core, self.engine(), target, object, reach).is_empty()
     }
 
     /// Sends the cached objects that the read of a cart lacks, also those of other connections: a client may have a pool.
@@ -120,9 +143,10 @@ impl<D: Disk> Execution<D> {
         if repairs >= REPAIRS_MAX || mutated(Mutation::CartNotRepaired) {
             return false;
         }
-        let missed = self.missed_cart_writes(core, target, object, reach);
+        let missed = self.own_writes.missed_cart_writes(core, self.engine(), target, object, reach);
         let is_lacking = |write: CartWrite| {
-            let is_due = write.until_ms > core.now.unix_ms && self.is_traceable(core, target.key.partition, write.dot);
+            let is_due =
+                write.until_ms > core.now.unix_ms && is_traceable(core, self.engine(), target.key.partition, write.dot);
             is_due && !object.covers(write.dot)
         };
         let is_needed = |cached: &&CachedObject| {

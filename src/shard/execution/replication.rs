@@ -442,7 +442,7 @@ impl<D: Disk> Execution<D> {
             self.replication.suspects.follow(core, &self.replication.shard);
             if self.replication.is_carried_out() {
                 while let Some((hash, contention)) = self.replication.shard.next_contention() {
-                    self.on_contention(hash, contention);
+                    self.transactions.on_contention(&mut self.tasks, hash, contention);
                 }
                 return;
             }

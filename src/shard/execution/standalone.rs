@@ -23,6 +23,7 @@ use super::readings::Reading;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, discard_reply};
 use super::task::{CommitMode, TaskKind, take_batch};
 use super::task_queues::BatchState;
+use super::waiting::CommitWaiters;
 use super::{Answers, Applied, Execution, Fetched};
 use crate::commands::call::{self};
 use crate::commands::data::{self, Outcome};
@@ -122,6 +123,21 @@ impl Committed {
     fn commit_events(&self, core: &mut Core, events: &mut Events) {
         if let Self::After(after) = *self {
             core.notifier.commit(after, std::mem::take(events));
+        }
+    }
+
+    fn reply(
+        &self,
+        core: &mut Core,
+        commits: &mut CommitWaiters,
+        answers: &mut impl Answers,
+        to: ReplyTo,
+        reply: &[u8],
+    ) {
+        match self {
+            Self::After(Some(commit)) => commits.push(*commit, to, reply),
+            Self::After(None) => answers.reply(core, to, reply),
+            Self::Refused(error) => answers.reply(core, to, error),
         }
     }
 }
@@ -359,18 +375,10 @@ impl<D: Disk> Execution<D> {
         drop(batch);
         committed.commit_events(core, &mut open.events);
         for (to, reply) in std::mem::take(&mut open.replies) {
-            self.reply_after(core, answers, &committed, to, &reply);
+            committed.reply(core, &mut self.commits, answers, to, &reply);
         }
         self.tasks.end_batch(hash);
         true
-    }
-
-    fn reply_after(&mut self, core: &mut Core, answers: &mut impl Answers, end: &Committed, to: ReplyTo, reply: &[u8]) {
-        match end {
-            Committed::After(Some(commit)) => self.commits.push(*commit, to, reply),
-            Committed::After(None) => answers.reply(core, to, reply),
-            Committed::Refused(error) => answers.reply(core, to, error),
-        }
     }
 
     /// Runs and commits the next tasks of a key. `fetched` is the record that they have waited for.
@@ -411,7 +419,7 @@ impl<D: Disk> Execution<D> {
                 for task in &mut round.tasks {
                     committed.commit_events(core, &mut task.events);
                 }
-                self.end_tasks(round, |this, to, reply| this.reply_after(core, answers, &committed, to, reply));
+                self.end_tasks(round, |this, to, reply| committed.reply(core, &mut this.commits, answers, to, reply));
             }
         }
     }

@@ -212,9 +212,9 @@ impl<D: Disk> Execution<D> {
             }
             self.advance_batches(core);
         }
-        self.begin_cleanups(core);
+        self.transactions.begin_cleanups(core, &mut self.tasks);
         self.begin_record_rounds(core);
-        self.update_gate(core);
+        self.transactions.update_gate(core, self.store.engine());
         self.transactions.is_active = self.transactions.has_work();
     }
 

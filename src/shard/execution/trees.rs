@@ -188,7 +188,7 @@ impl<D: Disk> Execution<D> {
     pub(super) fn tick_trees(&mut self, core: &mut Core) {
         self.trees.cache.tick(core.now_us(), core.node.page_budget.limit_of(core.number));
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
-        self.tick_checkpoints(core);
+        self.trees.tick_checkpoints(core, self.store.engine(), &mut self.tasks);
         self.renew_held_rounds(core);
         self.tick_sweeper(core);
         self.tick_audits(core);

@@ -20,7 +20,7 @@ use super::object::{ReadObject, without_removed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
 use super::task::CommitMode;
-use super::task_queues::BatchState;
+use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::LongPass;
 use super::{Answers, Execution};
 use crate::commands::detached::DetachedKey;
@@ -162,6 +162,32 @@ impl Worker {
         core.counts.add(Metric::LongCommands, 1);
         self.next = Some(LongJob(work));
     }
+
+    /// Repeats a released round when the thread is free.
+    pub(super) fn repeat_when_free(&mut self, tasks: &mut TaskQueues, round: Round) {
+        self.waiting.push_back(Waiting::Batch(round.hash));
+        tasks.of(round.hash).enter(BatchState::Suspended);
+        tasks.restart(round);
+    }
+
+    /// Gives a free thread to the command that has waited longest.
+    pub(super) fn pass_thread(&mut self, core: &mut Core, tasks: &mut TaskQueues) {
+        if self.is_busy || self.reserved.is_some() {
+            return;
+        }
+        match self.waiting.pop_front() {
+            None => {}
+            Some(Waiting::Pass(pass)) => self.start(core, Work::Pass(pass)),
+            Some(Waiting::Batch(hash)) => {
+                self.reserved = Some((hash, core.now_us() + core.timeout_us()));
+                tasks.retry(hash, VecDeque::new());
+            }
+            Some(Waiting::Script(script)) => {
+                self.script_bytes -= script.command.bytes();
+                self.start(core, Work::Command(script));
+            }
+        }
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -178,18 +204,11 @@ impl<D: Disk> Execution<D> {
         if self.worker.is_busy || self.worker.reserved.is_some_and(|(hash, _)| hash != round.hash) {
             self.tasks.of(round.hash).tree = command.key.tree;
             self.release(core, &round);
-            return self.wait_for_worker(round);
+            return self.worker.repeat_when_free(&mut self.tasks, round);
         }
         self.tasks.of(round.hash).enter(BatchState::Running);
         self.worker.held = Some(Box::new(HeldRound::new(core, round, object, reach)));
         self.worker.start(core, Work::Command(command));
-    }
-
-    /// Repeats a released round when the thread is free.
-    pub(super) fn wait_for_worker(&mut self, round: Round) {
-        self.worker.waiting.push_back(Waiting::Batch(round.hash));
-        self.tasks.of(round.hash).enter(BatchState::Suspended);
-        self.tasks.restart(round);
     }
 
     /// Runs in each event-loop iteration of a cluster node.
@@ -202,24 +221,7 @@ impl<D: Disk> Execution<D> {
         let is_loading = |hash| matches!(self.tasks.state(hash), Some(BatchState::Due | BatchState::Loading));
         self.worker.reserved =
             self.worker.reserved.filter(|(hash, until_us)| core.now_us() < *until_us && is_loading(*hash));
-        self.pass_thread(core);
-    }
-
-    /// Gives a free thread to the command that has waited longest.
-    pub(super) fn pass_thread(&mut self, core: &mut Core) {
-        let worker = &mut self.worker;
-        match worker.waiting.pop_front_if(|_| !worker.is_busy && worker.reserved.is_none()) {
-            None => {}
-            Some(Waiting::Pass(pass)) => worker.start(core, Work::Pass(pass)),
-            Some(Waiting::Batch(hash)) => {
-                worker.reserved = Some((hash, core.now_us() + core.timeout_us()));
-                self.tasks.retry(hash, VecDeque::new());
-            }
-            Some(Waiting::Script(script)) => {
-                worker.script_bytes -= script.command.bytes();
-                worker.start(core, Work::Command(script));
-            }
-        }
+        self.worker.pass_thread(core, &mut self.tasks);
     }
 
     /// Goes on with a command that has run on the thread.
@@ -260,12 +262,12 @@ impl<D: Disk> Execution<D> {
             // The value has expired or was removed. Other clients may have seen that, so it must not come back.
             self.release(core, &round);
             if self.discard_run(core, answers, &mut round) {
-                self.wait_for_worker(round);
+                self.worker.repeat_when_free(&mut self.tasks, round);
             }
             return;
         }
         round.tasks[0].finished = Some(done);
         self.run_and_commit(core, answers, round, object, reach);
-        self.pass_thread(core);
+        self.worker.pass_thread(core, &mut self.tasks);
     }
 }

@@ -19,6 +19,7 @@ use crate::shard::execution::acceptors::round_options;
 use crate::shard::execution::batch::Batch;
 use crate::shard::execution::deferred::{defer, has_versions};
 use crate::shard::execution::folds::collected;
+use crate::shard::execution::merging::add_versions;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::operations::WriteFacts;
 use crate::shard::execution::protocol_requests::put_request;
@@ -158,7 +159,7 @@ impl<D: Disk> Execution<D> {
         if let Some(edits) = additions.as_ref()
             && round.mode == CommitMode::Paxos
         {
-            self.add_versions(core, round, object, write_set, edits);
+            add_versions(core, &mut self.proposer_ids, round, object, write_set, edits);
         }
         if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
             copy_for_receipt(write_set, object);

@@ -20,7 +20,7 @@ use annulus_cluster::data_plane::event::Put;
 use annulus_engine::Disk;
 
 use super::accept::{copy_for_receipt, value_dot_of};
-use super::own_copy::{is_ordinary, writes};
+use super::own_copy::{is_ordinary, may_run_on, writes};
 use super::preparation::extends_purgeable_value;
 use super::{Round, Sent, WriteSet, write_for};
 use crate::bugs;
@@ -31,7 +31,7 @@ use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::run_handler;
 use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::operations::{Purpose, WriteFacts};
-use crate::shard::execution::own_writes::Written;
+use crate::shard::execution::own_writes::{OwnWrites, Written};
 use crate::shard::execution::protocol_requests::{put_request, quorum};
 use crate::shard::execution::receipts::add_receipt;
 use crate::shard::execution::request::{ReplyBytes, Request};
@@ -93,6 +93,39 @@ fn is_one_write(core: &Core, task: &Task, object: &ReadObject<'_>, change: &Chan
     fits && writes(object, change) && !extends_purgeable_value(core, task, object, change)
 }
 
+/// Runs a task's command, and returns its change. With `None` the run has left no trace.
+#[inline]
+fn run_alone(
+    core: &mut Core,
+    own_writes: &OwnWrites,
+    task: &Task,
+    request: &Request<'_>,
+    mut object: ReadObject<'_>,
+    reply: &mut Vec<u8>,
+) -> Option<Change> {
+    let to = task.command().expect("the task has a client").to;
+    if !may_run_on(core, own_writes, request.asker.client, request.the_key().hash, &object)
+        || !core.reservations.try_reserve(to, object.encoded().len(), task.least_mode.record_copies())
+    {
+        return None;
+    }
+    let hits = core.hits;
+    let misses = core.misses;
+    core.start_timing();
+    let ran = run_handler(core, request, &mut object, 0, reply);
+    let Some(change) = ran.ok().filter(|change| is_one_write(core, task, &object, change)) else {
+        core.hits = hits;
+        core.misses = misses;
+        core.collections.events.clear();
+        return None;
+    };
+    core.count_call(request.row, request.args, reply);
+    if !core.reservations.try_reserve(to, reply.len(), REPLY_COPIES) {
+        core.reservations.overdraw(to);
+    }
+    Some(change)
+}
+
 impl<D: Disk> Execution<D> {
     /// Sends the write of a due key's first command, if that needs no batch.
     #[inline]
@@ -134,7 +167,7 @@ impl<D: Disk> Execution<D> {
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
         let mut reply = std::mem::take(&mut core.collections.reply);
         reply.clear();
-        let change = self.run_alone(core, task, request, object, &mut reply);
+        let change = run_alone(core, &self.own_writes, task, request, object, &mut reply);
         let sent = change.map(|change| self.write_alone(core, request, &object, change));
         drop(args);
         if sent.is_some() {
@@ -146,39 +179,6 @@ impl<D: Disk> Execution<D> {
         }
         self.replication.reuse_buffer(bytes);
         sent
-    }
-
-    /// Runs a task's command, and returns its change. With `None` the run has left no trace.
-    #[inline]
-    fn run_alone(
-        &mut self,
-        core: &mut Core,
-        task: &Task,
-        request: &Request<'_>,
-        mut object: ReadObject<'_>,
-        reply: &mut Vec<u8>,
-    ) -> Option<Change> {
-        let to = task.command().expect("the task has a client").to;
-        if !self.may_run_on(core, request.asker.client, request.the_key().hash, &object)
-            || !core.reservations.try_reserve(to, object.encoded().len(), task.least_mode.record_copies())
-        {
-            return None;
-        }
-        let hits = core.hits;
-        let misses = core.misses;
-        core.start_timing();
-        let ran = run_handler(core, request, &mut object, 0, reply);
-        let Some(change) = ran.ok().filter(|change| is_one_write(core, task, &object, change)) else {
-            core.hits = hits;
-            core.misses = misses;
-            core.collections.events.clear();
-            return None;
-        };
-        core.count_call(request.row, request.args, reply);
-        if !core.reservations.try_reserve(to, reply.len(), REPLY_COPIES) {
-            core.reservations.overdraw(to);
-        }
-        Some(change)
     }
 
     /// Sends a command's change as a conditional accept.

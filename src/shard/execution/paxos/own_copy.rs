@@ -19,6 +19,7 @@ use crate::commands::draft::Change;
 use crate::shard::core::Core;
 use crate::shard::execution::deferred::{has_versions, is_cart};
 use crate::shard::execution::object::{ReadObject, without_flushed};
+use crate::shard::execution::own_writes::OwnWrites;
 use crate::shard::execution::protocol_requests::quorum;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::{Answers, Execution};
@@ -59,13 +60,19 @@ pub(super) fn writes(object: &ReadObject<'_>, change: &Change) -> bool {
     }
 }
 
-impl<D: Disk> Execution<D> {
-    /// Whether a client's commands may run on this object from the own copy.
-    #[inline(always)]
-    pub(super) fn may_run_on(&self, core: &Core, client: u64, hash: u128, object: &ReadObject<'_>) -> bool {
-        self.own_write(core, client, hash).is_none_or(|own| object.covers(own.dot)) && is_self_contained(object)
-    }
+/// Whether a client's commands may run on this object from the own copy.
+#[inline(always)]
+pub(super) fn may_run_on(
+    core: &Core,
+    own_writes: &OwnWrites,
+    client: u64,
+    hash: u128,
+    object: &ReadObject<'_>,
+) -> bool {
+    own_writes.last_unflushed(core, client, hash).is_none_or(|own| object.covers(own.dot)) && is_self_contained(object)
+}
 
+impl<D: Disk> Execution<D> {
     /// Runs a batch on this node's copy, and sends its write. Returns the batch if it needs a prepare phase.
     pub(super) fn try_on_own_copy(
         &mut self,
@@ -83,7 +90,7 @@ impl<D: Disk> Execution<D> {
         };
         let unflushed = without_flushed(&bytes, core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
-        let result = if self.may_run_on(core, target.asker.client, hash, &object) {
+        let result = if may_run_on(core, &self.own_writes, target.asker.client, hash, &object) {
             self.run_on_own_copy(core, answers, Round::new(hash, tasks, CommitMode::Paxos), object)
         } else {
             Err(tasks)

@@ -25,7 +25,7 @@ use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{Task, TaskKind};
-use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::task_queues::{BatchState, TaskQueues};
 use crate::shard::execution::trees::{PendingCheckpoint, majority_quorum};
 
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
@@ -208,6 +208,34 @@ impl Transactions {
             records.request(core, id, removal);
         }
     }
+
+    pub(super) fn begin_cleanups(&mut self, core: &Core, tasks: &mut TaskQueues) {
+        let cleanups = &mut self.cleanups;
+        let now_us = core.now_us();
+        while let Some((due_us, hash)) = cleanups.timers.pop_front_if(|(due_us, _)| *due_us <= now_us) {
+            let Some(delayed) = cleanups.delayed.get_mut(&hash).filter(|delayed| delayed.due_us == due_us) else {
+                continue;
+            };
+            let is_busy = !matches!(tasks.state(hash), None | Some(BatchState::AwaitingMemory));
+            if is_busy && now_us < delayed.since_us + BUSY_DELAY_US {
+                delayed.due_us = now_us + DELAY_US;
+                cleanups.timers.push_back((delayed.due_us, hash));
+            } else if let Some(Delayed { key, waiter, .. }) = cleanups.delayed.remove(&hash) {
+                cleanups.push(key, waiter);
+            }
+        }
+
+        while self.cleanups.in_flight < IN_FLIGHT_MAX
+            && let Some((key, waiter)) = self.cleanups.ready.pop_front()
+        {
+            let task = self.cleanups.task(core, key.borrow(), waiter);
+            if core.cluster.is_standalone() || has_majority(core, task.target()) {
+                tasks.push(task)
+            } else {
+                self.on_cleanup_ended(key.borrow().hash, waiter, false)
+            }
+        }
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -225,34 +253,6 @@ impl<D: Disk> Execution<D> {
             transactions.cleanups.checkpoints.remove(&hash)
         {
             self.trees.begin_checkpoint(core, &key.borrow(), checkpoint, (dot, birth));
-        }
-    }
-
-    pub(super) fn begin_cleanups(&mut self, core: &Core) {
-        let cleanups = &mut self.transactions.cleanups;
-        let now_us = core.now_us();
-        while let Some((due_us, hash)) = cleanups.timers.pop_front_if(|(due_us, _)| *due_us <= now_us) {
-            let Some(delayed) = cleanups.delayed.get_mut(&hash).filter(|delayed| delayed.due_us == due_us) else {
-                continue;
-            };
-            let is_busy = !matches!(self.tasks.state(hash), None | Some(BatchState::AwaitingMemory));
-            if is_busy && now_us < delayed.since_us + BUSY_DELAY_US {
-                delayed.due_us = now_us + DELAY_US;
-                cleanups.timers.push_back((delayed.due_us, hash));
-            } else if let Some(Delayed { key, waiter, .. }) = cleanups.delayed.remove(&hash) {
-                cleanups.push(key, waiter);
-            }
-        }
-        let transactions = &mut self.transactions;
-        while transactions.cleanups.in_flight < IN_FLIGHT_MAX
-            && let Some((key, waiter)) = transactions.cleanups.ready.pop_front()
-        {
-            let task = transactions.cleanups.task(core, key.borrow(), waiter);
-            if core.cluster.is_standalone() || has_majority(core, task.target()) {
-                self.tasks.push(task)
-            } else {
-                transactions.on_cleanup_ended(key.borrow().hash, waiter, false)
-            }
         }
     }
 }

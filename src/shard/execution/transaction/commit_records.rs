@@ -17,6 +17,7 @@ use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::{BatchId, CommitRecord};
 use annulus_object::{Actor, Clock, Dot, Write};
+use annulus_replica_store::ReplicaStore;
 
 use super::message::Message;
 use super::{TransactionRequest, Transactions};
@@ -142,6 +143,26 @@ impl CommitRecords {
     fn of(&mut self, partition: u16) -> &mut Register {
         self.registers.get_mut(&partition).expect("a register outlasts its round")
     }
+
+    /// The id of a batch that has read versions up to `highest`. It prefers a record whose rounds this node proposes.
+    pub(super) fn new_batch_id<D: Disk>(
+        &mut self,
+        core: &Core,
+        store: &mut ReplicaStore<D>,
+        highest: Clock,
+    ) -> BatchId {
+        let owned = core.map.owned(core.number);
+        let view = &core.cluster.view;
+        let partition_at = |at: usize| (owned.start as usize + at % owned.len()) as u16;
+        let available = (self.preferred..).take(owned.len()).filter(|at| is_record_available(core, partition_at(*at)));
+        let own =
+            available.clone().find(|at| core.cluster.reachable_replicas(partition_at(*at)).next() == Some(view.own));
+        self.preferred = own.or_else(|| available.clone().next()).unwrap_or(self.preferred);
+        let partition = partition_at(self.preferred);
+        let above = highest.max(self.last_clock).max(view.dead).max(store.engine().eviction_horizon(partition));
+        self.last_clock = store.stamp(core.now.unix_ms, above).map_or(above.next(), |dot| dot.clock);
+        BatchId::new(self.last_clock, view.own.raw(), partition, self.session)
+    }
 }
 
 /// Whether a round on a partition's commit record is likely to succeed.
@@ -158,23 +179,6 @@ fn target_of(key: Key<'_>) -> Target<'_> {
 }
 
 impl<D: Disk> Execution<D> {
-    /// The id of a batch that has read versions up to `highest`. It prefers a record whose rounds this node proposes.
-    pub(super) fn new_batch_id(&mut self, core: &Core, highest: Clock) -> BatchId {
-        let records = &mut self.transactions.records;
-        let owned = core.map.owned(core.number);
-        let view = &core.cluster.view;
-        let partition_at = |at: usize| (owned.start as usize + at % owned.len()) as u16;
-        let available =
-            (records.preferred..).take(owned.len()).filter(|at| is_record_available(core, partition_at(*at)));
-        let own =
-            available.clone().find(|at| core.cluster.reachable_replicas(partition_at(*at)).next() == Some(view.own));
-        records.preferred = own.or_else(|| available.clone().next()).unwrap_or(records.preferred);
-        let partition = partition_at(records.preferred);
-        let above = highest.max(records.last_clock).max(view.dead).max(self.store.engine().eviction_horizon(partition));
-        records.last_clock = self.store.stamp(core.now.unix_ms, above).map_or(above.next(), |dot| dot.clock);
-        BatchId::new(records.last_clock, view.own.raw(), partition, records.session)
-    }
-
     pub(super) fn begin_record_rounds(&mut self, core: &Core) {
         let records = &mut self.transactions.records;
         let now_us = core.now_us();

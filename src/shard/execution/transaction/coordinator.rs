@@ -429,7 +429,7 @@ impl<D: Disk> Execution<D> {
         let now_ms = *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(last_ms));
         if batch.is_long {
             self.worker.queue_pass(LongPass::new(core, batch.number, workspace, now_ms));
-            self.pass_thread(core);
+            self.worker.pass_thread(core, &mut self.tasks);
             return self.transactions.batches.keep(batch);
         }
         let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
@@ -544,7 +544,7 @@ impl<D: Disk> Execution<D> {
             self.transactions.batches.keep(batch);
             self.transactions.commit_locally(core, own, used);
         } else {
-            self.begin_voting(core, batch, used);
+            self.transactions.begin_voting(core, &mut self.store, batch, used);
         }
     }
 }

@@ -8,7 +8,7 @@ use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Put};
 use annulus_cluster::transaction::decision::{Decision, Outcome};
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Engine};
 use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
 
@@ -49,6 +49,20 @@ pub(super) struct Voting {
     dot: Option<Dot>,
 }
 
+/// Whether a value was flushed or evicted since its lock, or has expired and would come back.
+fn has_vanished<D: Disk>(
+    core: &Core,
+    engine: &Engine<D>,
+    round: &Round,
+    object: &ReadObject<'_>,
+    after: Option<Write<'_>>,
+) -> bool {
+    let Some(shown) = object.visible() else { return false };
+    let current = without_removed(core, engine, round.target().key.partition, object.encoded());
+    let lives_on = |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
+    *current != *object.encoded() || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
+}
+
 impl<D: Disk> Execution<D> {
     pub(super) fn on_prepare(&mut self, core: &mut Core, id: Option<BatchId>, hash: u128, mut result: KeyResult) {
         let mut held = self.transactions.locks.take(hash);
@@ -59,7 +73,7 @@ impl<D: Disk> Execution<D> {
         let writers = std::mem::take(&mut result.writers);
         let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
         let after = write_for(round.target(), &object, &change, value_dot);
-        if self.has_vanished(core, round, &object, after) {
+        if has_vanished(core, self.engine(), round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
         // A rollback can write only one value, and a superseded write in doubt may take the others along (rule S22).
@@ -139,15 +153,6 @@ impl<D: Disk> Execution<D> {
         write_set
     }
 
-    /// Whether a value was flushed or evicted since its lock, or has expired and would come back.
-    fn has_vanished(&self, core: &Core, round: &Round, object: &ReadObject<'_>, after: Option<Write<'_>>) -> bool {
-        let Some(shown) = object.visible() else { return false };
-        let current = without_removed(core, self.engine(), round.target().key.partition, object.encoded());
-        let lives_on =
-            |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
-        *current != *object.encoded() || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
-    }
-
     fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {
         let claim = round.prepare.take().expect("a lock votes once");
         let target = round.target();
@@ -186,7 +191,12 @@ impl<D: Disk> Execution<D> {
             let target = held.round.target();
             for client in &voting.writers {
                 let target = Target { asker: ClientOptions { client: *client, ..target.asker }, ..target };
-                self.note_own_write(core, target, Written { own, context: effects.bytes(context) });
+                self.own_writes.note_with_cart(
+                    core,
+                    &self.cart_cache,
+                    target,
+                    Written { own, context: effects.bytes(context) },
+                );
             }
         }
         self.vote(core, held, Vote { has_unread, ..Vote::default() });

@@ -14,7 +14,7 @@ mod participant;
 
 use std::collections::BTreeMap;
 
-use annulus_engine::{self as engine, Disk, Redo, RedoError, WriteBatch};
+use annulus_engine::{self as engine, Disk, Engine, Redo, RedoError, WriteBatch};
 
 use super::Transactions;
 use super::message::{BatchRef, Message};
@@ -97,9 +97,9 @@ impl<D: Disk> Execution<D> {
     /// Continues the commits that wait for this core's log.
     pub(super) fn continue_local_commits(&mut self, core: &Core) {
         if std::mem::take(&mut self.transactions.local.is_due) {
-            self.poll_redo_records(core);
+            self.transactions.poll_redo_records(core, self.store.engine_mut());
             self.continue_parts(core);
-            self.hasten_redo_cleanup(core);
+            self.transactions.hasten_redo_cleanup(core, self.store.engine_mut());
         }
     }
 
@@ -123,18 +123,8 @@ impl<D: Disk> Execution<D> {
             (None, records) => {
                 self.engine_mut().log_redo(number, records, core.now.unix_ms);
                 self.local.has_unlogged = true;
-                self.poll_redo_records(core);
+                self.transactions.poll_redo_records(core, self.store.engine_mut());
             }
-        }
-    }
-
-    fn poll_redo_records(&mut self, core: &Core) {
-        while let Some((number, result)) = self.engine_mut().poll_redo(core.now.unix_ms) {
-            let decision = result.map(Some).map_err(|error| match error {
-                RedoError::Refused(refusal) => Failure::Refused(refusal),
-                _ => Failure::InDoubt,
-            });
-            self.transactions.decide_locally(core, number, &decision);
         }
     }
 }
@@ -193,6 +183,16 @@ impl Transactions {
                 assert!(!reply.is_empty(), "a commit waits out a stall");
                 self.split_batch(core, batch, &Refusal { kind: RefusalKind::Other, reply });
             }
+        }
+    }
+
+    fn poll_redo_records<D: Disk>(&mut self, core: &Core, engine: &mut Engine<D>) {
+        while let Some((number, result)) = engine.poll_redo(core.now.unix_ms) {
+            let decision = result.map(Some).map_err(|error| match error {
+                RedoError::Refused(refusal) => Failure::Refused(refusal),
+                _ => Failure::InDoubt,
+            });
+            self.decide_locally(core, number, &decision);
         }
     }
 }

@@ -34,7 +34,7 @@ use crate::shard::execution::owned_key::{OwnedKey, locate};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
-use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::task_queues::{BatchState, TaskQueues};
 use crate::shard::execution::tracking::ReadVersion;
 use crate::shard::execution::trees::{FetchAccount, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
@@ -237,6 +237,24 @@ impl Transactions {
         let BatchRef { core, number } = self.locks.keys[&hash].held.as_ref().expect("a lock outlasts its fetch").batch;
         self.mailbox.send(core, Message::Fetched { number, hash, tree, refusal });
     }
+
+    /// Handles a notice about a key's current round.
+    pub(in crate::shard::execution) fn on_contention(
+        &mut self,
+        tasks: &mut TaskQueues,
+        hash: u128,
+        contention: Contention,
+    ) {
+        if tasks.state(hash).is_none() {
+            return;
+        }
+        tasks.of(hash).contention = Some(contention);
+        match (contention, self.locks.keys.get(&hash).map(|key| key.batches[0])) {
+            (Contention::Blocked, Some(first)) => self.report(first, hash, contention),
+            (Contention::Blocked, None) => {}
+            (Contention::Awaited, _) => self.report_awaited(hash),
+        }
+    }
 }
 
 /// Locks the free keys of a standalone coordinator's own core at once, also in the middle of a script.
@@ -318,19 +336,6 @@ impl<D: Disk> Execution<D> {
         if batches.len() > 1 || self.tasks.of(key.hash).contention == Some(Contention::Blocked) {
             self.transactions.report(batch, key.hash, Contention::Blocked);
             self.transactions.report_awaited(key.hash);
-        }
-    }
-
-    /// Handles a notice about a key's current round.
-    pub(in crate::shard::execution) fn on_contention(&mut self, hash: u128, contention: Contention) {
-        if self.tasks.state(hash).is_none() {
-            return;
-        }
-        self.tasks.of(hash).contention = Some(contention);
-        match (contention, self.transactions.locks.keys.get(&hash).map(|key| key.batches[0])) {
-            (Contention::Blocked, Some(first)) => self.transactions.report(first, hash, contention),
-            (Contention::Blocked, None) => {}
-            (Contention::Awaited, _) => self.transactions.report_awaited(hash),
         }
     }
 

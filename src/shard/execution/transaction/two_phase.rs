@@ -9,6 +9,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::transaction::decision::Decision;
 use annulus_engine::Disk;
 use annulus_object::value::transaction::BatchId;
+use annulus_replica_store::ReplicaStore;
 
 use super::commit_records::RecordChange;
 use super::coordinator::{Phase, STRICT_ATTEMPTS, TransactionBatch};
@@ -20,7 +21,6 @@ use crate::bugs;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::Execution;
 use crate::shard::execution::owned_key::OwnedKey;
 
 /// The most votes in flight.
@@ -90,38 +90,6 @@ fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>)
 fn votes_of(phase: &mut Phase) -> &mut Votes {
     let Phase::Voting(votes) = phase else { unreachable!("the batch is voting") };
     votes
-}
-
-impl<D: Disk> Execution<D> {
-    pub(super) fn begin_voting(
-        &mut self,
-        core: &mut Core,
-        mut batch: Box<TransactionBatch>,
-        mut keys: Vec<(OwnedKey, KeyResult)>,
-    ) {
-        batch.attempt.keys = keys.iter().map(|(key, _)| (key.borrow().hash, key.clone())).collect();
-        if mutated(Mutation::ValidationBeforeLastLock) && batch.attempt.passes > 1 {
-            let declared = &batch.members[0].transaction.keys;
-            for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
-            {
-                self.transactions.send_unlock(core, &key.borrow(), result.tree);
-            }
-        }
-        let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
-        let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
-        let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
-        let id = needs_id.then(|| self.new_batch_id(core, batch.attempt.highest));
-        if let Some(id) = id {
-            self.transactions.outcomes.begin_own(id);
-        }
-        let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
-        let later = take_watched(&batch, &mut keys);
-        let watched = later.iter().flatten().map(|(key, _)| key.borrow().hash).collect();
-        batch.phase =
-            Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
-        batch.trace(core, "prepare");
-        self.transactions.continue_voting(core, batch);
-    }
 }
 
 impl Transactions {
@@ -203,5 +171,36 @@ impl Transactions {
                 _ => self.retry_batch(core, batch, Some(refusal_of(failure))),
             },
         }
+    }
+
+    pub(super) fn begin_voting<D: Disk>(
+        &mut self,
+        core: &mut Core,
+        store: &mut ReplicaStore<D>,
+        mut batch: Box<TransactionBatch>,
+        mut keys: Vec<(OwnedKey, KeyResult)>,
+    ) {
+        batch.attempt.keys = keys.iter().map(|(key, _)| (key.borrow().hash, key.clone())).collect();
+        if mutated(Mutation::ValidationBeforeLastLock) && batch.attempt.passes > 1 {
+            let declared = &batch.members[0].transaction.keys;
+            for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
+            {
+                self.send_unlock(core, &key.borrow(), result.tree);
+            }
+        }
+        let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
+        let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
+        let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
+        let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.highest));
+        if let Some(id) = id {
+            self.outcomes.begin_own(id);
+        }
+        let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
+        let later = take_watched(&batch, &mut keys);
+        let watched = later.iter().flatten().map(|(key, _)| key.borrow().hash).collect();
+        batch.phase =
+            Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
+        batch.trace(core, "prepare");
+        self.continue_voting(core, batch);
     }
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Disk, Key};
+use annulus_engine::{Disk, Engine, Key};
 use annulus_object::Clock;
 use annulus_object::value::tree::{self, PageId, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack};
 use annulus_object::value::{self, Receipts};
@@ -24,9 +24,9 @@ use annulus_object::value::{self, Receipts};
 use super::Trees;
 use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
-use crate::shard::execution::Execution;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task::TaskKind;
+use crate::shard::execution::task_queues::TaskQueues;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
 pub(super) use running::{CheckpointId, RENEWAL_US};
 use running::{Plan, Running};
@@ -321,12 +321,10 @@ impl Trees {
         assert!(self.is_checkpointing(tree), "only the end of a checkpoint wakes the round");
         self.checkpoints.trees.entry(tree).and_modify(|state| state.is_awaited = true);
     }
-}
 
-impl<D: Disk> Execution<D> {
     /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
-    pub(super) fn tick_checkpoints(&mut self, core: &Core) {
-        let checkpoints = &mut self.trees.checkpoints;
+    pub(super) fn tick_checkpoints<D: Disk>(&mut self, core: &Core, engine: &Engine<D>, tasks: &mut TaskQueues) {
+        let checkpoints = &mut self.checkpoints;
         let now_us = core.now_us();
         let mut idle = Vec::new();
         checkpoints.now_us = now_us;
@@ -344,8 +342,8 @@ impl<D: Disk> Execution<D> {
             idle_us < KEPT_US || state.delay_us.is_some()
         });
         for owner in idle {
-            self.tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint, None);
+            tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint, None);
         }
-        self.renew_anchors(core);
+        self.renew_anchors(core, engine);
     }
 }

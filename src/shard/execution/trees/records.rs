@@ -11,7 +11,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Commit, Disk, Found, Key, Need, Refusal};
+use annulus_engine::{Commit, Disk, Engine, Found, Key, Need, Refusal};
 use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{Anchor, PageId, PageWrite, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
@@ -304,6 +304,41 @@ fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
     Quorum { n, r, w: majority, pr: if readers.more().is_none() { r } else { 0 }, pw: 0, dw: dw.min(majority) }
 }
 
+/// Writes to the engine of a standalone node, and returns the commit to wait for.
+fn write_local<D: Disk>(
+    core: &Core,
+    engine: &mut Engine<D>,
+    key: &Key<'_>,
+    update: &mut Update,
+    loaded: Option<Vec<u8>>,
+) -> Result<Option<Commit>, NotWritten> {
+    let now_ms = core.now.unix_ms;
+    // No other write-back of the tree is in flight, so no page is newer.
+    let decision = match update {
+        Update::Delete(_) => Decision::Delete,
+        Update::Page(page, _) if page.frees() => Decision::Delete,
+        Update::Page(page, _) if page.bytes().is_some() => Decision::Store,
+        _ => match engine.find(key, now_ms) {
+            Found::Here { record, .. } => update.decide(record.shown(now_ms), false),
+            Found::Absent { .. } => update.decide(None, false),
+            Found::OnDisk(_) => {
+                update.decide(ReadObject::new(&loaded.ok_or(NotWritten::OnDisk)?, now_ms).shown(), false)
+            }
+        },
+    };
+    let written = match decision {
+        Decision::Keep => Ok(()),
+        Decision::Delete => engine.delete(key, now_ms).map(drop),
+        Decision::Store => {
+            let (value, expires_at_ms) = update.value();
+            engine.put(key, &value, expires_at_ms, now_ms).map(drop)
+        }
+        Decision::Fail => return Err(NotWritten::Failed),
+    };
+    written.map_err(|why| if matches!(why, Refusal::Stall) { NotWritten::Stalled } else { NotWritten::Failed })?;
+    Ok(engine.hurry_commit(key))
+}
+
 impl<D: Disk> Execution<D> {
     /// Begins the queued operations, and reports those that have ended.
     #[inline(always)]
@@ -318,7 +353,9 @@ impl<D: Disk> Execution<D> {
             let records = &mut self.trees.records;
             if let Some((requester, clock)) = records.ended.pop_front() {
                 match requester {
-                    Requester::Checkpoint(id) => self.on_checkpoint_write(core, id, clock.is_some()),
+                    Requester::Checkpoint(id) => {
+                        self.trees.on_checkpoint_write(core, self.store.engine(), &mut self.tasks, id, clock.is_some())
+                    }
                     Requester::JobWrite(job) => job.send(clock),
                     Requester::Fetch(..) | Requester::JobRead(_) => unreachable!("it only reads"),
                 }
@@ -348,7 +385,7 @@ impl<D: Disk> Execution<D> {
                 Some(*readers)
             }
             Action::Write(update) if core.cluster.is_standalone() => {
-                match self.write_local(core, &key, update, operation.loaded.take()) {
+                match write_local(core, self.store.engine_mut(), &key, update, operation.loaded.take()) {
                     Ok(commit) => return self.trees.records.await_commit(commit, operation.requester),
                     Err(NotWritten::Stalled) => {
                         self.trees.records.begun = usize::MAX;
@@ -383,42 +420,6 @@ impl<D: Disk> Execution<D> {
         let get = Get { client, key, own_last: None, quorum, deadline_us };
         // A full disk takes pages and anchors, or its queues could not be drained.
         self.tell(core, if readers.is_some() { Event::Get(get) } else { Event::PrepareToDelete(get) });
-    }
-
-    /// Writes to the engine of a standalone node, and returns the commit to wait for.
-    fn write_local(
-        &mut self,
-        core: &Core,
-        key: &Key<'_>,
-        update: &mut Update,
-        loaded: Option<Vec<u8>>,
-    ) -> Result<Option<Commit>, NotWritten> {
-        let engine = self.store.engine_mut();
-        let now_ms = core.now.unix_ms;
-        // No other write-back of the tree is in flight, so no page is newer.
-        let decision = match update {
-            Update::Delete(_) => Decision::Delete,
-            Update::Page(page, _) if page.frees() => Decision::Delete,
-            Update::Page(page, _) if page.bytes().is_some() => Decision::Store,
-            _ => match engine.find(key, now_ms) {
-                Found::Here { record, .. } => update.decide(record.shown(now_ms), false),
-                Found::Absent { .. } => update.decide(None, false),
-                Found::OnDisk(_) => {
-                    update.decide(ReadObject::new(&loaded.ok_or(NotWritten::OnDisk)?, now_ms).shown(), false)
-                }
-            },
-        };
-        let written = match decision {
-            Decision::Keep => Ok(()),
-            Decision::Delete => engine.delete(key, now_ms).map(drop),
-            Decision::Store => {
-                let (value, expires_at_ms) = update.value();
-                engine.put(key, &value, expires_at_ms, now_ms).map(drop)
-            }
-            Decision::Fail => return Err(NotWritten::Failed),
-        };
-        written.map_err(|why| if matches!(why, Refusal::Stall) { NotWritten::Stalled } else { NotWritten::Failed })?;
-        Ok(engine.hurry_commit(key))
     }
 
     fn on_record_read(&mut self, core: &mut Core, operation: RecordOperation, object: Option<&[u8]>) {

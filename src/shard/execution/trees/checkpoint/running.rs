@@ -16,8 +16,8 @@ use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, Progress, Tr
 
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::Execution;
 use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::trees::Trees;
 use crate::shard::execution::trees::records::{Records, Requester, RootVersion, Update};
 
@@ -175,20 +175,19 @@ impl Trees {
             state.running.push(running);
         }
     }
-}
 
-impl<D: Disk> Execution<D> {
     /// Goes on with a checkpoint after one of its writes has ended.
-    pub(in crate::shard::execution::trees) fn on_checkpoint_write(
+    pub(in crate::shard::execution::trees) fn on_checkpoint_write<D: Disk>(
         &mut self,
         core: &mut Core,
+        engine: &Engine<D>,
+        tasks: &mut TaskQueues,
         id: CheckpointId,
         is_stored: bool,
     ) {
-        let engine = self.store.engine();
-        let records = &mut self.trees.records;
+        let records = &mut self.records;
         let tree = id.tree;
-        let state = self.trees.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
+        let state = self.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
         let at = state.running.iter().position(|running| running.id == id).expect("a checkpoint ends after its writes");
         let running = &mut state.running[at];
         let root = running.root;
@@ -245,19 +244,18 @@ impl<D: Disk> Execution<D> {
         } else {
             state.progress.add(progress);
         }
-        self.trees.checkpoints.running_bytes -= bytes;
+        self.checkpoints.running_bytes -= bytes;
         state.used_us = core.now_us();
         if std::mem::take(&mut state.is_awaited) {
-            self.tasks.retry(state.owner.hash, Default::default());
+            tasks.retry(state.owner.hash, Default::default());
         }
     }
 
     /// Renews the anchors of long checkpoints. A checkpoint that has failed renews none, so its queued pages are dropped.
-    pub(super) fn renew_anchors(&mut self, core: &Core) {
-        let engine = self.store.engine();
-        let records = &mut self.trees.records;
+    pub(super) fn renew_anchors<D: Disk>(&mut self, core: &Core, engine: &Engine<D>) {
+        let records = &mut self.records;
         let mut failed = BTreeSet::new();
-        for state in self.trees.checkpoints.trees.values_mut() {
+        for state in self.checkpoints.trees.values_mut() {
             for running in state.running.iter_mut().filter(|running| running.phase == Phase::Pages) {
                 running.has_failed |= running.is_removed(core, engine, state.owner.partition);
                 if running.has_failed {
