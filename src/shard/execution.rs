@@ -12,6 +12,7 @@
 
 mod acceptors;
 mod admission;
+mod answers;
 mod backup;
 mod batch;
 mod cart_cache;
@@ -24,9 +25,11 @@ mod executor;
 mod flushall;
 mod folds;
 mod growth;
+mod held_listings;
 mod inspection;
 mod jobs;
 mod key_queue;
+mod listings;
 mod long_command;
 mod memory_waiters;
 mod merging;
@@ -66,7 +69,6 @@ mod window;
 pub(super) mod worker;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -74,21 +76,19 @@ use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine as engine;
 use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need};
-use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
 use crate::commands::draft::Change;
-use crate::commands::table::Route;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
-use crate::peers::Channel;
-use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
+use answers::FAILED_WRITE;
 use cart_cache::CartCache;
 use escalation::Escalations;
 use folds::Folds;
+use held_listings::HeldListings;
 use jobs::ExecutionJobs;
 use key_queue::KeyQueues;
 use operations::Operations;
@@ -108,44 +108,8 @@ use waiting::CommitWaiters;
 use watches::Watches;
 use worker::Worker;
 
+pub use answers::Answers;
 pub use engine_key::Fetched;
-
-/// The reply of a command whose log write failed.
-const FAILED_WRITE: &[u8] =
-    b"-INDOUBT writing to the disk failed: the write was not acknowledged and may or may not survive; read before retrying\r\n";
-
-/// The sink for deferred replies and protocol messages.
-pub trait Answers {
-    /// Lets `write` append a reply at its destination. If the reply is deferred again, the written bytes are discarded.
-    fn answer(&mut self, core: &mut Core, to: ReplyTo, write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply);
-
-    /// Sends a frame to a core of another node. Returns false if that node is reachable but its link is full. An
-    /// unreachable node is reported as lost at the end of the iteration.
-    fn send(
-        &mut self,
-        core: &Core,
-        peer: PeerCore,
-        address: Option<SocketAddr>,
-        channel: Channel,
-        bytes: &[u8],
-    ) -> bool;
-
-    /// Sends a complete reply.
-    fn reply(&mut self, core: &mut Core, to: ReplyTo, reply: &[u8]) {
-        self.answer(core, to, |_, out| {
-            out.extend_from_slice(reply);
-            Reply::Ready
-        });
-    }
-
-    /// Sends an error reply.
-    fn fail(&mut self, core: &mut Core, to: ReplyTo, text: &str) {
-        self.answer(core, to, |_, out| {
-            writer::error(out, text);
-            Reply::Ready
-        });
-    }
-}
 
 /// The parts of a core that follow its writes.
 #[derive(Default)]
@@ -224,6 +188,7 @@ pub struct Execution<D: Disk> {
     pub(super) readings: Readings,
     pub(super) memory_waiters: Slab<memory_waiters::MemoryWaiter>,
     pub(super) scans: Scans,
+    held_listings: HeldListings,
     jobs: ExecutionJobs<D>,
     snapshot: SnapshotInbox,
     /// Commands that stalled on full engine buffers or the protocol's in-flight limit, in order.
@@ -266,6 +231,7 @@ impl<D: Disk> Execution<D> {
             readings: Readings::default(),
             memory_waiters: Slab::default(),
             scans: Scans::default(),
+            held_listings: HeldListings::default(),
             jobs: ExecutionJobs::new(),
             snapshot: SnapshotInbox::default(),
             stalled: VecDeque::new(),
@@ -392,12 +358,7 @@ impl<D: Disk> Execution<D> {
         }
         match request.key {
             Some(_) => self.run_on_key(core, request, to, out),
-            None if request.row.route == Route::Range => {
-                self.list_range(core, request, out);
-                Reply::Ready
-            }
-            None if request.row.route == Route::Replica => self.list_replica(core, request, to, out),
-            None => self.start_scan(core, request, to, out),
+            None => self.list(core, request, to, out),
         }
     }
 
@@ -422,7 +383,7 @@ impl<D: Disk> Execution<D> {
     /// Handles a record that was read from disk.
     fn on_read(&mut self, core: &mut Core, answers: &mut impl Answers, token: u64, result: &Fetched) {
         match self.readings.end(token) {
-            Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
+            Reading::Scan { scan, place } => self.on_scan_read(core, answers, scan, place, result),
             Reading::Removal(removal) => self.removals.on_name_read(core, removal, result),
             Reading::Pinned => self.on_pinned_read(core, result),
             Reading::Job(job) | Reading::Inspection(job) => job.send(result.clone()),
@@ -512,6 +473,7 @@ impl<D: Disk> Execution<D> {
         self.tick_folds(core);
         self.tick_removals(core);
         self.reread_watched(core);
+        self.observers.intents.tick(core.now_us(), self.store.engine());
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
         if !core.cluster.is_standalone() {
             let now = core.protocol_now();

@@ -58,8 +58,7 @@ impl<D: Disk> Shard<D> {
             self.execution.replication.publish_clocks(&self.core);
         }
         self.follow_flushes();
-        for _ in 0..self.execution.tick_intents(&self.core) {
-            let listing = self.execution.resume_listing();
+        while let Some(listing) = self.execution.resume_listing(&self.core) {
             self.core.start_timing();
             listing.with(|request| self.run_request(request, listing.to));
         }

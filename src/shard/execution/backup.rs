@@ -5,19 +5,34 @@
 
 use annulus_base::bytes::put_varint;
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Disk, Engine};
+use annulus_engine::{Disk, Engine, ScanEntry};
 use annulus_net::resp::writer;
 
-use super::Execution;
-use super::request::{Reply, ReplyTo, Request};
+use super::request::Request;
 use crate::commands::backup::{self, Replica, wire};
-use crate::commands::table::Command;
 use crate::shard::core::Core;
 
 /// The index entries that one VERSIONS looks at.
 const STEP_KEYS: usize = 1024;
 
-fn list_versions<D: Disk>(core: &Core, engine: &Engine<D>, partition: u16, from: u64, out: &mut Vec<u8>) {
+/// The entries of the keys that KEYS asks for. The error is the reply.
+pub(super) fn named_entries<D: Disk>(
+    core: &Core,
+    engine: &mut Engine<D>,
+    request: &Request<'_>,
+) -> Result<Vec<ScanEntry>, String> {
+    Ok(engine.entries_of(own_partition(core, request)?, &backup::hashes(request.args)?))
+}
+
+/// Appends the reply to VERSIONS. The error is the reply.
+pub(super) fn list_versions<D: Disk>(
+    core: &Core,
+    engine: &Engine<D>,
+    request: &Request<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let partition = own_partition(core, request)?;
+    let from = backup::cursor(request.args)?;
     let mut reply = Vec::new();
     let mut keys = Vec::new();
     let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
@@ -25,31 +40,7 @@ fn list_versions<D: Disk>(core: &Core, engine: &Engine<D>, partition: u16, from:
     put_varint(&mut reply, next.unwrap_or(0));
     reply.append(&mut keys);
     writer::bulk(out, &reply);
-}
-
-impl<D: Disk> Execution<D> {
-    pub(super) fn list_replica(
-        &mut self,
-        core: &mut Core,
-        request: &Request<'_>,
-        to: ReplyTo,
-        out: &mut Vec<u8>,
-    ) -> Reply {
-        let result = own_partition(core, request).and_then(|partition| match request.command() {
-            Command::DynBackupKeys => {
-                let entries = self.engine_mut().entries_of(partition, &backup::hashes(request.args)?);
-                Ok(self.start_naming(core, request, entries, to, out))
-            }
-            _ => {
-                list_versions(core, self.engine(), partition, backup::cursor(request.args)?, out);
-                Ok(Reply::Ready)
-            }
-        });
-        result.unwrap_or_else(|text| {
-            writer::error(out, &text);
-            Reply::Ready
-        })
-    }
+    Ok(())
 }
 
 /// The partition that a request names. The error is the reply.

@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_engine::record::RecordRef;
-use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
+use annulus_engine::{Disk, Engine, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value;
@@ -22,11 +22,12 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{Database, encode_object};
 
 use super::deferred::Folded;
+use super::engine_key::Fetched;
 use super::object::ReadObject;
-use super::readings::Reading;
+use super::readings::{Reading, Readings};
 use super::request::{Reply, ReplyTo, Request};
-use super::transaction::Transactions;
-use super::{Answers, Execution, Fetched};
+use super::stored_intents::StoredIntents;
+use super::transaction::outcome_cache::OutcomeCache;
 use crate::commands::backup::wire;
 use crate::commands::consistency::Count;
 use crate::commands::data::parse_integer;
@@ -37,6 +38,25 @@ use crate::node::slot;
 use crate::node::view::coverage::{CursorForm, PartitionSet, Position};
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
+
+/// The parts of a core that a walk reads.
+pub(super) struct ListedStore<'a, D: Disk> {
+    engine: &'a mut Engine<D>,
+    readings: &'a mut Readings,
+    intents: &'a StoredIntents,
+    outcomes: &'a OutcomeCache,
+}
+
+impl<'a, D: Disk> ListedStore<'a, D> {
+    pub(super) fn new(
+        engine: &'a mut Engine<D>,
+        readings: &'a mut Readings,
+        intents: &'a StoredIntents,
+        outcomes: &'a OutcomeCache,
+    ) -> Self {
+        Self { engine, readings, intents, outcomes }
+    }
+}
 
 /// The walks in progress.
 #[derive(Default)]
@@ -102,7 +122,7 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
 }
 
 /// Whether a record's key exists with the wanted type: if its intent is rolled back, and if that is committed.
-fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, transactions: &Transactions) -> [bool; 2] {
+fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, outcomes: &OutcomeCache) -> [bool; 2] {
     let has_type = |stored: &[u8]| of_type.is_none_or(|name| value::type_name(stored) == name);
     if !record.is_typed() {
         return [record.is_shown(now_ms) && has_type(&[]); 2];
@@ -114,12 +134,12 @@ fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, transac
     };
     let mut bytes = Vec::new();
     encode_object(&record.context(), record.siblings(), &mut bytes);
-    match Intent::find(&bytes).filter(|_| !mutated(Mutation::ListingShowsIntent)) {
-        Some((dot, intent)) => {
-            let decided = transactions.decided_image(intent.batch());
+    match Intent::find(&bytes) {
+        Some((dot, intent)) if !mutated(Mutation::ListingShowsIntent) => {
+            let decided = outcomes.decided_image(intent.batch());
             [Image::Before, Image::After].map(|image| exists(&intent.resolve(&bytes, dot, decided.unwrap_or(image))))
         }
-        None => [exists(&bytes); 2],
+        _ => [exists(&bytes); 2],
     }
 }
 
@@ -127,7 +147,7 @@ fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, transac
 const RANDOM_ATTEMPTS_MAX: u32 = 64;
 
 /// One walk.
-pub(in crate::shard) struct Scan {
+struct Scan {
     kind: Kind,
     to: ReplyTo,
     protocol: Protocol,
@@ -253,7 +273,7 @@ impl Scan {
     }
 
     /// Adds the matching keys among the loaded records to the reply.
-    fn take_records(&mut self, now_ms: u64, transactions: &Transactions) {
+    fn take_records(&mut self, now_ms: u64, outcomes: &OutcomeCache) {
         assert_eq!(self.missing, 0, "the records of a step are taken together");
         let now_ms = if self.lists_expired { 0 } else { now_ms };
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
@@ -267,7 +287,7 @@ impl Scan {
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key));
             let in_slot = self.slot.is_none_or(|slot| slot == slot::of_key(key)) && database == self.database;
             if matches && in_slot && !self.has_all_wanted() {
-                self.add(key, is_listed(&record.view(), self.of_type, now_ms, transactions));
+                self.add(key, is_listed(&record.view(), self.of_type, now_ms, outcomes));
             }
         }
     }
@@ -285,19 +305,10 @@ impl Scan {
             (0..times).for_each(|_| writer::bulk(&mut self.found, key));
         }
     }
-}
 
-impl<D: Disk> Execution<D> {
-    /// Starts the walk of a command for which [`is_scan`] is true.
-    pub(super) fn start_scan(
-        &mut self,
-        core: &mut Core,
-        request: &Request<'_>,
-        to: ReplyTo,
-        out: &mut Vec<u8>,
-    ) -> Reply {
-        let owned = core.map.owned(core.number);
-        let mut scan = Scan::new(core, request, to);
+    /// The walk of a command for which [`is_scan`] is true. The error is the reply.
+    fn of(core: &Core, request: &Request<'_>, to: ReplyTo) -> Result<Self, &'static str> {
+        let mut scan = Self::new(core, request, to);
         match request.row.command() {
             Some(Command::Scan) => {
                 let options = scan_options::parse(request.args).expect("checked by the core that sent it");
@@ -314,7 +325,7 @@ impl<D: Disk> Execution<D> {
                 scan.began = scan.position;
                 if let Some(end) = step_end(request.partition) {
                     assert!(
-                        owned.contains(&scan.position.partition),
+                        core.map.owned(core.number).contains(&scan.position.partition),
                         "a step of a walk is sent to the core that has it"
                     );
                     scan.end = end;
@@ -328,50 +339,45 @@ impl<D: Disk> Execution<D> {
             Some(Command::ClusterCountKeysInSlot) => scan.walk_slot(Kind::CountSlot, request),
             Some(Command::ClusterGetKeysInSlot) => {
                 let most = parse_integer(request.args[3]).and_then(|most| usize::try_from(most).ok());
-                let Some(most) = most else {
-                    writer::error(out, "ERR Invalid number of keys");
-                    return Reply::Ready;
-                };
-                scan.walk_slot(Kind::SlotKeys(most), request);
+                scan.walk_slot(Kind::SlotKeys(most.ok_or("ERR Invalid number of keys")?), request);
             }
             other => unreachable!("{other:?} is no walk, and its request has no key"),
         }
-        self.note_prefix(core, &mut scan);
-        let number = self.scans.walks.insert(scan);
-        self.step_scan(core, number, out)
+        Ok(scan)
     }
 
     /// Sets the range of a walk whose pattern has a literal prefix. The engine counts each iteration once: when it
     /// reaches this core's first partition.
-    fn note_prefix(&mut self, core: &Core, scan: &mut Scan) {
-        let prefix = glob::literal_prefix(scan.pattern.as_deref().unwrap_or_default());
-        if prefix.is_empty() || scan.of_type.is_some() {
+    fn note_prefix<D: Disk>(&mut self, core: &Core, engine: &mut Engine<D>) {
+        let prefix = glob::literal_prefix(self.pattern.as_deref().unwrap_or_default());
+        if prefix.is_empty() || self.of_type.is_some() {
             return;
         }
-        let range = scan.range.insert(KeyRange::of_prefix(scan.database, prefix));
+        let range = self.range.insert(KeyRange::of_prefix(self.database, prefix));
         let first = if core.cluster.is_standalone() { None } else { core.cluster.coverage().next(0) };
-        let is_listed = first.zip(scan.listed.as_ref()).is_none_or(|(first, listed)| listed.contains(first));
+        let is_listed = first.zip(self.listed.as_ref()).is_none_or(|(first, listed)| listed.contains(first));
         let first = first.map_or(core.map.owned(core.number).start, u32::from);
-        if is_listed && scan.position <= Position::at(first) && first < scan.end {
-            self.engine_mut().note_prefix_scan(range);
+        if is_listed && self.position <= Position::at(first) && first < self.end {
+            engine.note_prefix_scan(range);
         }
     }
 
     /// Takes the matches of the next partitions from an ordered index. `None` if the next partition must be walked.
-    fn take_from_index(&mut self, core: &Core, number: u32) -> Option<Position> {
-        let scan = self.scans.walks.get_mut(number);
-        let engine = self.store.engine_mut();
-        let range = scan.range.take_if(|_| scan.position.hash == 0)?;
-        let sizes = engine.range_sizes(&range)?;
-        let range = scan.range.insert(range);
-        let is_covered = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
-        let from = u16::try_from(scan.position.partition).expect("partitions are at most 16384");
-        let sizes = &sizes[(scan.position.partition - core.map.owned(core.number).start) as usize..];
+    fn take_from_index<D: Disk>(&mut self, core: &Core, store: &mut ListedStore<'_, D>) -> Option<Position> {
+        if self.position.hash != 0 {
+            return None;
+        }
+        let range = self.range.take()?;
+        let sizes = store.engine.range_sizes(&range)?;
+        let range = self.range.insert(range);
+        let is_covered = |partition| self.listed.as_ref().is_none_or(|listed| listed.contains(partition));
+        let from = u16::try_from(self.position.partition).expect("partitions are at most 16384");
+        let sizes = &sizes[(self.position.partition - core.map.owned(core.number).start) as usize..];
         let mut end = from;
         let mut names = 0;
-        while u32::from(end) < scan.end && names < scan.budget.max(1) {
+        while u32::from(end) < self.end && names < self.budget.max(1) {
             let size = if is_covered(end) { sizes[usize::from(end - from)] } else { 0 };
-            if scan.kind == Kind::Scan && size > limits::SCAN_INDEXED_KEYS_MAX {
+            if self.kind == Kind::Scan && size > limits::SCAN_INDEXED_KEYS_MAX {
                 break;
             }
             end += 1;
@@ -382,158 +388,193 @@ impl<D: Disk> Execution<D> {
         }
         let is_wanted = &|partition| (from..end).contains(&partition) && is_covered(partition);
         let query = RangeQuery { range, is_wanted, is_reverse: false, count: usize::MAX, bytes_max: usize::MAX };
-        let undecided = self.observers.intents.undecided_keys(scan.database);
-        for key in engine.keys_in_range(&query, core.now.unix_ms).ok()? {
-            if scan.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key)) {
-                scan.add(&key, [true, !undecided.contains(&key[..])]);
+        let undecided = store.intents.undecided_keys(self.database);
+        for key in store.engine.keys_in_range(&query, core.now.unix_ms).ok()? {
+            if self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key)) {
+                self.add(&key, [true, !undecided.contains(&key[..])]);
             }
         }
-        scan.budget = scan.budget.saturating_sub(names);
+        self.budget = self.budget.saturating_sub(names);
         Some(Position::at(end.into()))
-    }
-
-    /// Looks at the next keys, until records must be read or the walk is over: then its reply is in `out`.
-    fn step_scan(&mut self, core: &mut Core, number: u32, out: &mut Vec<u8>) -> Reply {
-        loop {
-            let (entries, next) = self.next_entries(core, number);
-            let Some(entries) = entries else {
-                self.finish_scan(core, number, next, out);
-                return Reply::Ready;
-            };
-            if let Some(next) = next {
-                self.scans.walks.get_mut(number).position = next;
-            }
-            if self.read_entries(core, number, entries) == Reply::Later {
-                return Reply::Later;
-            }
-        }
-    }
-
-    /// Starts DYN.BACKUP KEYS, which returns the names in some records.
-    pub(super) fn start_naming(
-        &mut self,
-        core: &mut Core,
-        request: &Request<'_>,
-        entries: Vec<ScanEntry>,
-        to: ReplyTo,
-        out: &mut Vec<u8>,
-    ) -> Reply {
-        let number = self.scans.walks.insert(Scan {
-            kind: Kind::Names,
-            end: 0,
-            is_strict: true,
-            ..Scan::new(core, request, to)
-        });
-        match self.read_entries(core, number, entries) {
-            Reply::Ready => self.step_scan(core, number, out),
-            Reply::Later => Reply::Later,
-        }
-    }
-
-    /// Takes the records of a step, or starts to read them from the disk.
-    fn read_entries(&mut self, core: &Core, number: u32, entries: Vec<ScanEntry>) -> Reply {
-        self.scans.walks.get_mut(number).records = vec![None; entries.len()];
-        for (place, entry) in entries.into_iter().enumerate() {
-            match entry {
-                ScanEntry::InMemory(record) => self.scans.walks.get_mut(number).records[place] = Some(record),
-                ScanEntry::OnDisk(plan) => self.read_for_scan(number, place, &plan),
-            }
-        }
-        let scan = self.scans.walks.get_mut(number);
-        if scan.missing > 0 {
-            return Reply::Later;
-        }
-        scan.take_records(core.now.unix_ms, &self.transactions);
-        Reply::Ready
     }
 
     /// The next batch of entries and the position after it. Returns no entries when the walk is over or has used its
     /// budget.
-    fn next_entries(&mut self, core: &mut Core, number: u32) -> (Option<Vec<ScanEntry>>, Option<Position>) {
-        let scan = self.scans.walks.get_mut(number);
-        if scan.has_all_wanted() {
+    fn next_entries<D: Disk>(
+        &mut self,
+        core: &mut Core,
+        store: &mut ListedStore<'_, D>,
+    ) -> (Option<Vec<ScanEntry>>, Option<Position>) {
+        if self.has_all_wanted() {
             return (None, None);
         }
-        if scan.kind == Kind::RandomKey && scan.attempts < RANDOM_ATTEMPTS_MAX {
-            scan.attempts += 1;
-            let is_listed = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
+        if self.kind == Kind::RandomKey && self.attempts < RANDOM_ATTEMPTS_MAX {
+            self.attempts += 1;
+            let is_listed = |partition| self.listed.as_ref().is_none_or(|listed| listed.contains(partition));
             let random = core.next_random();
             let now_ms = core.now.unix_ms;
-            let entry = self.store.engine_mut().random_entry(scan.database, random, now_ms, is_listed);
+            let entry = store.engine.random_entry(self.database, random, now_ms, is_listed);
             return (entry.map(|entry| vec![entry]), None);
         }
-        let has_enough = scan.budget == 0 || scan.looks_left == 0 || scan.partitions_left == 0 || scan.is_full();
+        let has_enough = self.budget == 0 || self.looks_left == 0 || self.partitions_left == 0 || self.is_full();
         // A client that got the same cursor back would loop for ever.
-        if has_enough && scan.position.floor(scan.form()) > scan.began {
-            let position = scan.position;
-            return (None, (position.partition < scan.end).then_some(position));
+        if has_enough && self.position.floor(self.form()) > self.began {
+            let position = self.position;
+            return (None, (position.partition < self.end).then_some(position));
         }
-        if let Some(listed) = &scan.listed {
-            let next = listed.next(scan.position.partition).map_or(scan.end, u32::from);
-            if next != scan.position.partition {
-                scan.position = Position::at(next);
+        if let Some(listed) = &self.listed {
+            let next = listed.next(self.position.partition).map_or(self.end, u32::from);
+            if next != self.position.partition {
+                self.position = Position::at(next);
             }
         }
-        let Position { partition, hash } = scan.position;
-        if partition >= scan.end {
+        let Position { partition, hash } = self.position;
+        if partition >= self.end {
             return (None, None);
         }
-        if let Some(next) = self.take_from_index(core, number) {
+        if let Some(next) = self.take_from_index(core, store) {
             return (Some(Vec::new()), Some(next));
         }
-        let scan = self.scans.walks.get_mut(number);
-        let most = scan.budget.clamp(1, limits::SCAN_READS_MAX);
-        let engine = self.store.engine_mut();
+        let most = self.budget.clamp(1, limits::SCAN_READS_MAX);
+        let engine = &mut *store.engine;
         let scanned = u16::try_from(partition).expect("partitions are at most 16384");
-        let mut batch = if scan.lists_expired {
+        let mut batch = if self.lists_expired {
             engine.scan_unpurged(scanned, hash, most)
         } else {
             engine.scan(scanned, hash, most, core.now.unix_ms)
         };
         // Entries of other databases are neither read nor counted.
-        batch.entries.retain(|entry| self.store.engine().may_be_of(entry, scan.database));
-        scan.budget = scan.budget.saturating_sub(batch.entries.len());
-        scan.looks_left = scan.looks_left.saturating_sub(most);
-        if scan.kind == Kind::Scan && batch.next.is_none() {
+        batch.entries.retain(|entry| engine.may_be_of(entry, self.database));
+        self.budget = self.budget.saturating_sub(batch.entries.len());
+        self.looks_left = self.looks_left.saturating_sub(most);
+        if self.kind == Kind::Scan && batch.next.is_none() {
             // Partitions without keys cost little, but not nothing.
-            scan.partitions_left -= 1;
+            self.partitions_left -= 1;
         }
         let next = match batch.next {
             Some(hash) => Position { partition, hash },
             None => Position::at(partition + 1),
         };
-        assert!(next > scan.position, "a walk moves on with every step, so every chain of cursors ends");
+        assert!(next > self.position, "a walk moves on with every step, so every chain of cursors ends");
         (Some(batch.entries), Some(next))
     }
 
-    fn read_for_scan(&mut self, scan: u32, place: usize, plan: &ReadPlan) {
-        let walk = self.scans.walks.get_mut(scan);
-        assert!(walk.records[place].is_none(), "a record is read once");
-        walk.missing += 1;
-        if !self.readings.start(self.store.engine_mut(), plan, Reading::Scan { scan, place }) {
-            // More reads are in flight than the engine allows: the walk waits, so that no key is left out.
-            self.scans.waiting_reads.push_back((scan, place, plan.clone()));
+    fn write_reply(self, core: &Core, next: Option<Position>, out: &mut Vec<u8>) {
+        assert_eq!(self.missing, 0, "a walk ends when all that it reads has come");
+        match self.kind {
+            _ if self.has_failed => {
+                let node = core.cluster.view.own;
+                let advice = "`annulus admin scrub now` and `scrub places` find it";
+                writer::error(out, &format!("ERR node {node} cannot read a record: {advice}"));
+            }
+            Kind::RandomKey if self.found_count == 0 => writer::null(out, self.protocol),
+            Kind::RandomKey => out.extend_from_slice(&self.found),
+            Kind::Names => writer::bulk(out, &self.found),
+            Kind::CountSlot => {
+                writer::integer(out, i64::try_from(self.found_count).expect("keys are counted in i64"));
+            }
+            Kind::Keys | Kind::SlotKeys(_) => {
+                writer::array_header(out, self.found_count);
+                out.extend_from_slice(&self.found);
+            }
+            Kind::Scan => {
+                let cursor = match next {
+                    Some(next) => next.cursor(self.form()),
+                    // Past this core's last partition the walk continues at the next core's first, or is over.
+                    None if self.end < core.map.partitions() && !self.ends_walk => {
+                        Position::at(self.end).cursor(self.form())
+                    }
+                    None => 0,
+                };
+                writer::array_header(out, 2);
+                writer::bulk(out, cursor.to_string().as_bytes());
+                writer::array_header(out, self.found_count);
+                out.extend_from_slice(&self.found);
+            }
         }
     }
+}
 
-    /// Starts the reads that waited because too many were in flight.
-    pub fn retry_scan_reads(&mut self) {
-        while let Some((scan, place, plan)) = self.scans.waiting_reads.pop_front() {
-            if !self.readings.start(self.store.engine_mut(), &plan, Reading::Scan { scan, place }) {
-                return self.scans.waiting_reads.push_front((scan, place, plan));
+impl Scans {
+    /// Starts the walk of a command for which [`is_scan`] is true.
+    pub(super) fn start<D: Disk>(
+        &mut self,
+        core: &mut Core,
+        store: &mut ListedStore<'_, D>,
+        request: &Request<'_>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        match Scan::of(core, request, to) {
+            Ok(mut scan) => {
+                scan.note_prefix(core, store.engine);
+                let number = self.walks.insert(scan);
+                self.step(core, store, number, Vec::new(), out)
+            }
+            Err(text) => {
+                writer::error(out, text);
+                Reply::Ready
             }
         }
     }
 
-    /// Handles a record that was read from disk for a walk.
-    pub(super) fn on_scan_read(
+    /// Adds the walk of DYN.BACKUP KEYS, which returns the names in the entries of its first step.
+    pub(super) fn add_naming(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> u32 {
+        self.walks.insert(Scan { kind: Kind::Names, end: 0, is_strict: true, ..Scan::new(core, request, to) })
+    }
+
+    /// Looks at these entries and the next ones, until records must be read or the walk is over: then its reply is in `out`.
+    pub(super) fn step<D: Disk>(
         &mut self,
         core: &mut Core,
-        answers: &mut impl Answers,
-        (number, place): (u32, usize),
-        result: &Fetched,
-    ) {
-        let scan = self.scans.walks.get_mut(number);
+        store: &mut ListedStore<'_, D>,
+        number: u32,
+        mut entries: Vec<ScanEntry>,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let scan = self.walks.get_mut(number);
+        loop {
+            for entry in entries {
+                match entry {
+                    ScanEntry::InMemory(record) => scan.records.push(Some(record)),
+                    ScanEntry::OnDisk(plan) => {
+                        let place = scan.records.len();
+                        scan.records.push(None);
+                        scan.missing += 1;
+                        // A walk waits for room, so that no key is left out.
+                        if !store.readings.start(store.engine, &plan, Reading::Scan { scan: number, place }) {
+                            self.waiting_reads.push_back((number, place, plan));
+                        }
+                    }
+                }
+            }
+            if scan.missing > 0 {
+                return Reply::Later;
+            }
+            scan.take_records(core.now.unix_ms, store.outcomes);
+            let (next_entries, next) = scan.next_entries(core, store);
+            let Some(next_entries) = next_entries else {
+                self.walks.remove(number).write_reply(core, next, out);
+                return Reply::Ready;
+            };
+            entries = next_entries;
+            scan.position = next.unwrap_or(scan.position);
+        }
+    }
+
+    /// Starts the reads that waited because too many were in flight.
+    #[inline]
+    pub(super) fn retry_reads<D: Disk>(&mut self, engine: &mut Engine<D>, readings: &mut Readings) {
+        while let Some(&(scan, place, ref plan)) = self.waiting_reads.front()
+            && readings.start(engine, plan, Reading::Scan { scan, place })
+        {
+            self.waiting_reads.pop_front();
+        }
+    }
+
+    /// Takes a record that was read from disk. Returns the destination of the walk's reply if it can take its next step.
+    pub(super) fn on_read(&mut self, core: &Core, number: u32, place: usize, result: &Fetched) -> Option<ReplyTo> {
+        let scan = self.walks.get_mut(number);
         match result {
             Ok(record) => scan.records[place] = Some(Rc::clone(record)),
             Err(_) if scan.is_strict && !scan.lists_expired => scan.has_failed = true,
@@ -543,46 +584,6 @@ impl<D: Disk> Execution<D> {
         }
         assert!(scan.missing > 0, "a record that came was missing");
         scan.missing -= 1;
-        if scan.missing == 0 {
-            scan.take_records(core.now.unix_ms, &self.transactions);
-            let to = scan.to;
-            answers.answer(core, to, |core, out| self.step_scan(core, number, out));
-        }
-    }
-
-    fn finish_scan(&mut self, core: &Core, number: u32, next: Option<Position>, out: &mut Vec<u8>) {
-        let scan = self.scans.walks.remove(number);
-        assert_eq!(scan.missing, 0, "a walk ends when all that it reads has come");
-        match scan.kind {
-            _ if scan.has_failed => {
-                let node = core.cluster.view.own;
-                let advice = "`annulus admin scrub now` and `scrub places` find it";
-                writer::error(out, &format!("ERR node {node} cannot read a record: {advice}"));
-            }
-            Kind::RandomKey if scan.found_count == 0 => writer::null(out, scan.protocol),
-            Kind::RandomKey => out.extend_from_slice(&scan.found),
-            Kind::Names => writer::bulk(out, &scan.found),
-            Kind::CountSlot => {
-                writer::integer(out, i64::try_from(scan.found_count).expect("keys are counted in i64"));
-            }
-            Kind::Keys | Kind::SlotKeys(_) => {
-                writer::array_header(out, scan.found_count);
-                out.extend_from_slice(&scan.found);
-            }
-            Kind::Scan => {
-                let cursor = match next {
-                    Some(next) => next.cursor(scan.form()),
-                    // Past this core's last partition the walk continues at the next core's first, or is over.
-                    None if scan.end < core.map.partitions() && !scan.ends_walk => {
-                        Position::at(scan.end).cursor(scan.form())
-                    }
-                    None => 0,
-                };
-                writer::array_header(out, 2);
-                writer::bulk(out, cursor.to_string().as_bytes());
-                writer::array_header(out, scan.found_count);
-                out.extend_from_slice(&scan.found);
-            }
-        }
+        (scan.missing == 0).then_some(scan.to)
     }
 }

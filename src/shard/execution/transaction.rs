@@ -23,6 +23,7 @@ mod local_commit;
 mod locks;
 mod long_pass;
 mod message;
+pub(super) mod outcome_cache;
 mod outcomes;
 mod scheduler;
 mod two_phase;
@@ -42,6 +43,7 @@ use crate::commands::failures;
 use crate::commands::transaction::{Ending, Refusal, RefusalKind, Transaction};
 use crate::shard::core::Core;
 use message::{Mailbox, Message};
+use outcome_cache::OutcomeCache;
 
 pub(super) use batch_memory::BatchMemory;
 pub(super) use cleanup::CleanupWaiter;
@@ -86,7 +88,8 @@ pub(in crate::shard) struct Transactions {
     locks: locks::Locks,
     local: local_commit::LocalCommits,
     records: commit_records::CommitRecords,
-    outcomes: outcomes::Outcomes,
+    outcomes: OutcomeCache,
+    inquiries: outcomes::Inquiries,
     reads: intent_reads::IntentReads,
     cleanups: cleanup::Cleanups,
     /// Some part may have work. The event loop tests only this and the mailbox.
@@ -106,11 +109,16 @@ impl Transactions {
             local: Default::default(),
             records: commit_records::CommitRecords::new(session),
             outcomes: Default::default(),
+            inquiries: Default::default(),
             reads: Default::default(),
             cleanups: Default::default(),
             is_active: false,
             next_tick_us: 0,
         }
+    }
+
+    pub(super) fn outcomes(&self) -> &OutcomeCache {
+        &self.outcomes
     }
 
     pub(in crate::shard) fn next_event(&mut self) -> Option<TransactionEvent> {
@@ -137,7 +145,7 @@ impl Transactions {
 
     fn has_work(&self) -> bool {
         let is_quiet =
-            self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
+            self.scheduler.is_empty() && self.records.is_idle() && self.inquiries.is_idle() && self.reads.is_empty();
         !is_quiet || !self.local.is_idle() || self.has_batches() || !self.locks.is_empty() || !self.cleanups.is_empty()
     }
 

@@ -84,12 +84,6 @@ impl IntentReads {
 }
 
 impl Transactions {
-    /// The image that a batch's intents stand for, if this core knows the decision.
-    pub(in crate::shard::execution) fn decided_image(&self, id: BatchId) -> Option<Image> {
-        let Outcome::Decided(image) = self.outcomes.get(id)? else { return None };
-        (!mutated(Mutation::ListingMissesCommit)).then_some(image)
-    }
-
     /// Asks for a batch's outcome, unless this core knows it. Returns whether an answer is to come.
     pub(in crate::shard::execution) fn inquire(&mut self, core: &Core, id: BatchId) -> bool {
         let asks = self.outcomes.get(id).is_none() && u32::from(id.partition()) < core.map.partitions();

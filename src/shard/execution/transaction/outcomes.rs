@@ -7,7 +7,7 @@
 //!
 //! Invariant: a coordinator reports only a decision that it has made. A lost frame only delays.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use annulus_base::bytes::Reader;
 use annulus_cluster::base::ids::NodeId;
@@ -24,7 +24,6 @@ use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
 use crate::shard::execution::Answers;
 
-const CACHED_MAX: usize = 4096;
 const REPEAT_US: u64 = 100_000;
 /// A coordinator that has not answered for this long, and two round trips, loses its batch.
 const SILENCE_US: u64 = 300_000;
@@ -89,40 +88,18 @@ struct Inquiry {
 }
 
 #[derive(Default)]
-pub(super) struct Outcomes {
-    cached: BTreeMap<BatchId, Outcome>,
-    order: VecDeque<BatchId>,
-    inquiries: BTreeMap<BatchId, Inquiry>,
+pub(super) struct Inquiries {
+    open: BTreeMap<BatchId, Inquiry>,
 }
 
-impl Outcomes {
+impl Inquiries {
     pub(super) fn is_idle(&self) -> bool {
-        self.inquiries.is_empty()
-    }
-
-    pub(super) fn get(&self, id: BatchId) -> Option<Outcome> {
-        self.cached.get(&id).copied()
-    }
-
-    pub(super) fn remember(&mut self, id: BatchId, outcome: Option<Outcome>) {
-        let Some(outcome) = outcome else { return };
-        let known = self.cached.entry(id).or_insert_with(|| {
-            self.order.push_back(id);
-            outcome
-        });
-        if let Outcome::Decided(_) = outcome {
-            *known = outcome;
-        }
-        if self.order.len() > CACHED_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.cached.remove(&oldest);
-        }
+        self.open.is_empty()
     }
 
     /// Lets inquiries wait for a batch of this core.
     pub(super) fn begin_own(&mut self, id: BatchId) {
-        assert!(self.inquiries.insert(id, Inquiry::default()).is_none(), "no two batches have one id");
+        assert!(self.open.insert(id, Inquiry::default()).is_none(), "no two batches have one id");
     }
 }
 
@@ -131,7 +108,7 @@ impl Transactions {
         if let outcome @ Some(_) = self.outcomes.get(id) {
             return self.mailbox.send(origin, Message::Inquired { id, outcome });
         }
-        let inquiry = self.outcomes.inquiries.entry(id).or_insert_with(|| {
+        let inquiry = self.inquiries.open.entry(id).or_insert_with(|| {
             let coordinator = remote_coordinator(core, id);
             match coordinator {
                 Some(peer) => Frame::Inquiry.send(core, answers, peer, id),
@@ -150,7 +127,7 @@ impl Transactions {
         outcome: Option<Outcome>,
     ) {
         self.outcomes.remember(id, outcome);
-        let Inquiry { cores, peers, .. } = self.outcomes.inquiries.remove(&id).unwrap_or_default();
+        let Inquiry { cores, peers, .. } = self.inquiries.open.remove(&id).unwrap_or_default();
         for origin in cores {
             self.mailbox.send(origin, Message::Inquired { id, outcome });
         }
@@ -169,7 +146,7 @@ impl Transactions {
         let reader = &mut Reader::new(bytes);
         let frame = reader.u8().ok().and_then(|kind| Frame::ALL.into_iter().find(|frame| *frame as u8 == kind));
         let Some((frame, id)) = frame.zip(BatchId::decode(reader)) else { return };
-        match (frame, self.outcomes.inquiries.get_mut(&id)) {
+        match (frame, self.inquiries.open.get_mut(&id)) {
             (Frame::Inquiry, None) => Frame::of(self.outcomes.get(id)).send(core, answers, peer, id),
             (Frame::Inquiry, Some(inquiry)) if inquiry.peers.contains(&peer) => {
                 Frame::Running.send(core, answers, peer, id)
@@ -187,7 +164,7 @@ impl Transactions {
     }
 
     pub(super) fn tick_outcomes(&mut self, core: &Core, answers: &mut impl Answers) {
-        for (id, inquiry) in &mut self.outcomes.inquiries {
+        for (id, inquiry) in &mut self.inquiries.open {
             let Some((asked_us, heard_us)) = &mut inquiry.remote else { continue };
             let is_silent = core.now_us() >= *heard_us + SILENCE_US + 2 * core.round_trip_us;
             match remote_coordinator(core, *id).filter(|_| !is_silent) {

@@ -193,7 +193,7 @@ impl Transactions {
         let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
         let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.highest));
         if let Some(id) = id {
-            self.outcomes.begin_own(id);
+            self.inquiries.begin_own(id);
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
         let later = take_watched(&batch, &mut keys);
