@@ -418,8 +418,7 @@ impl<D: Disk> Execution<D> {
     /// Adapts the admission window to the latency of recent requests.
     #[inline]
     pub(super) fn adjust_window(&mut self, core: &Core) {
-        self.operations.window.on_waiting(self.queues.waiting_count());
-        self.operations.adjust_window(core.now_us());
+        self.operations.adjust_window(core.now_us(), self.queues.waiting_count());
     }
 
     /// Puts back the commands that were not retried, behind those that stalled again, which are older.

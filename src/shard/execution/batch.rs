@@ -303,7 +303,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         task.stops.count_fetch(core);
         let waiters = task.command()?.with(|request| self.consult_observers(core, request));
         // The calls of a script on the thread stay unknown, and its key may expire before it returns.
-        core.collections.script_reader = task.target().asker.client;
+        core.collections.script_reader = task.target().options.client;
         task.command()?.with(|request| self.track(core, request, true));
         let mut key = DetachedKey::of(&mut self.source);
         key.waiters = waiters;
@@ -368,7 +368,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         let has_large_edits = self.has_large_edits();
         let Some(object) = &self.source.object else { return has_large_edits };
         // The read has looked for the writes of the first task's connection only.
-        let client = task.target().asker.client;
+        let client = task.target().options.client;
         let hash = self.source.key.key.hash;
         let own = own_writes.last(client, hash);
         let is_large = object.encoded().len() > LARGE_ROOT_BYTES && self.change.is_of_tree();

@@ -106,9 +106,9 @@ fn transaction_of(core: &mut Core, command: &Parked) -> Result<Transaction, Vec<
         writer::error(&mut error, &text);
         error
     })?;
-    let mut asker = command.asker;
-    asker.consistency.attributes = false;
-    Ok(Transaction::new(statements, watched, (command.protocol, asker)))
+    let mut options = command.asker;
+    options.consistency.attributes = false;
+    Ok(Transaction::new(statements, watched, (command.protocol, options)))
 }
 
 impl<D: Disk> Execution<D> {

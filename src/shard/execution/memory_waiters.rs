@@ -74,8 +74,8 @@ impl<D: Disk> Execution<D> {
     /// When the oldest first read for a multi-key command began. A node without a copy does not know the value's size yet.
     #[cold]
     pub(in crate::shard) fn oldest_part_read_us(&self) -> Option<u64> {
-        let parts = self.operations.reads().filter(|read| matches!(place_of(read.to), Place::PartOf(_)));
-        parts.map(|read| read.began_us).min()
+        let parts = self.operations.reads().filter(|(to, _)| matches!(place_of(*to), Place::PartOf(_)));
+        parts.map(|(_, began_us)| began_us).min()
     }
 
     pub(super) fn await_memory(
@@ -159,7 +159,7 @@ impl<D: Disk> Execution<D> {
         }
         if queue.has_awaited_memory && queue.waiting.front().is_some_and(|first| first.command().is_some()) {
             queue.has_awaited_memory = false;
-            core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().asker.client));
+            core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().options.client));
         }
         let queue = self.tasks.get(hash);
         let first =

@@ -1,5 +1,7 @@
 //! The table of a core's requests in flight in the replication protocol.
 
+mod answers;
+
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Key;
@@ -36,18 +38,37 @@ pub(super) enum Reader {
 
 /// The read of a cart, which is repeated after a repair.
 pub(super) struct CartRead {
-    pub(super) reader: Reader,
-    pub(super) key: OwnedKey,
-    pub(super) asker: ClientOptions,
-    pub(super) policy: Policy,
-    pub(super) repairs: u8,
+    reader: Reader,
+    key: OwnedKey,
+    options: ClientOptions,
+    policy: Policy,
+    repairs: u8,
+}
+
+impl CartRead {
+    pub(super) fn new(target: Target<'_>, reader: Reader, repairs: u8) -> Box<Self> {
+        Box::new(Self {
+            reader,
+            key: OwnedKey::of(&target.key),
+            options: target.options,
+            policy: *target.policy,
+            repairs,
+        })
+    }
 }
 
 /// A blind write and its reply.
 pub(super) struct BlindWrite {
-    pub(super) command: Parked,
-    pub(super) reply: ReplyBytes,
-    pub(super) events: Events,
+    command: Parked,
+    reply: ReplyBytes,
+    events: Events,
+}
+
+impl BlindWrite {
+    #[inline(always)]
+    pub(super) fn new(command: Parked, reply: &[u8], events: Events) -> Box<Self> {
+        Box::new(Self { command, reply: ReplyBytes::from_slice(reply), events })
+    }
 }
 
 /// The purpose of a request to the protocol.
@@ -72,20 +93,28 @@ pub(super) enum Purpose {
 
 /// A request in flight in the protocol.
 pub(super) struct Operation {
-    pub(super) to: ReplyTo,
-    pub(super) client: u64,
-    pub(super) consistency: Consistency,
-    pub(super) partition: u16,
-    pub(super) hash: u128,
-    pub(super) written: WriteFacts,
+    to: ReplyTo,
+    client: u64,
+    consistency: Consistency,
+    partition: u16,
+    hash: u128,
+    written: WriteFacts,
     pub(super) purpose: Purpose,
-    pub(super) class: RequestClass,
-    pub(super) began_us: u64,
+    class: RequestClass,
+    began_us: u64,
     is_reserved: bool,
-    pub(super) is_lww: bool,
-    pub(super) is_cart: bool,
+    is_lww: bool,
+    is_cart: bool,
     /// It counts in [`Operations::standalone_writes`].
-    pub(super) is_standalone_write: bool,
+    is_standalone_write: bool,
+}
+
+impl Operation {
+    /// Its key, which has this name, and the options of another read of it.
+    pub(super) fn key_and_options(&self, name: &[u8]) -> (OwnedKey, ClientOptions) {
+        let key = OwnedKey::of(&Key { bytes: name, partition: self.partition, hash: self.hash });
+        (key, ClientOptions { consistency: self.consistency, ..ClientOptions::internal() })
+    }
 }
 
 /// A key's writes in flight, on a standalone node.
@@ -101,7 +130,7 @@ struct KeyWrites {
 pub(super) struct WriteFacts {
     value_bytes: usize,
     /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 for a delete.
-    pub(super) absent_from_ms: u64,
+    absent_from_ms: u64,
 }
 
 impl WriteFacts {
@@ -125,15 +154,22 @@ pub(super) struct Operations {
     /// Requests that begin now go into the reserve.
     pub(super) uses_reserve: bool,
     /// Counts the reads of [`Reader::Command`].
-    pub(super) command_reads: u64,
+    command_reads: u64,
     /// The protocol stores these writes past any lock, possibly after a disk read.
     standalone_writes: KeyMap<KeyWrites>,
 }
 
 impl Operations {
     #[inline]
-    pub(super) fn adjust_window(&mut self, now_us: u64) {
+    pub(super) fn adjust_window(&mut self, now_us: u64, waiting_commands: usize) {
+        self.window.on_waiting(waiting_commands);
         self.window.maybe_adjust(now_us, self.in_window());
+    }
+
+    #[inline]
+    pub(super) fn count_command_read(&mut self) -> u64 {
+        self.command_reads += 1;
+        self.command_reads
     }
 
     #[inline]
@@ -162,9 +198,9 @@ impl Operations {
         purpose: Purpose,
     ) -> ClientToken {
         self.value_bytes += written.value_bytes;
-        let client = target.asker.client;
+        let client = target.options.client;
         let Key { partition, hash, .. } = target.key;
-        let quorum = || quorum(core, target.asker, target.policy);
+        let quorum = || quorum(core, target.options, target.policy);
         let class = match &purpose {
             Purpose::Read(..) | Purpose::CartRead(_) if quorum().r == 1 => RequestClass::ReadOne,
             Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_) => RequestClass::Read,
@@ -185,7 +221,7 @@ impl Operations {
         let began_us = core.now_us();
         let is_lww = target.policy.is_lww();
         let is_cart = is_cart(core, target.policy);
-        let consistency = target.asker.consistency;
+        let consistency = target.options.consistency;
         let operation = Operation {
             to,
             client,
@@ -245,9 +281,10 @@ impl Operations {
         token
     }
 
-    /// The quorum reads of commands.
-    pub(super) fn reads(&self) -> impl Iterator<Item = &Operation> {
-        self.all.values().filter(|operation| matches!(operation.purpose, Purpose::Read(..)))
+    /// The quorum reads of commands: where each replies, and when it began.
+    pub(super) fn reads(&self) -> impl Iterator<Item = (ReplyTo, u64)> {
+        let reads = self.all.values().filter(|operation| matches!(operation.purpose, Purpose::Read(..)));
+        reads.map(|read| (read.to, read.began_us))
     }
 
     pub(super) fn get_mut(&mut self, token: ClientToken) -> &mut Operation {

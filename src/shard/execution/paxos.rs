@@ -353,7 +353,7 @@ impl<D: Disk> Execution<D> {
     fn read_round(&mut self, core: &Core, mut round: Round, deadline_us: u64) {
         let target = round.tasks[0].target();
         let token = self.operations.begin_round(core, target, WriteFacts::default());
-        round.own = self.own_writes.last_unflushed(core, target.asker.client, round.hash);
+        round.own = self.own_writes.last_unflushed(core, target.options.client, round.hash);
         round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
         let awaited =
             round.own.and_then(|own| self.cart_cache.awaited_write(core, target, own, round.tasks[0].repairs));

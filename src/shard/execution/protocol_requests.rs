@@ -26,7 +26,7 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 #[inline(always)]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
     let view = &core.cluster.view;
-    let quorum = quorum(core, target.asker, target.policy);
+    let quorum = quorum(core, target.options, target.policy);
     if !core.cluster.serves_cut_off(target.policy) {
         return quorum;
     }
@@ -44,14 +44,14 @@ pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a
         own_last: None,
         own_is_alone: false,
         is_repeatable: false,
-        quorum: quorum(core, target.asker, target.policy),
+        quorum: quorum(core, target.options, target.policy),
         deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
     }
 }
 
 #[inline(always)]
-pub(super) fn quorum(core: &Core, asker: ClientOptions, policy: &Policy) -> Quorum {
-    let quorum = core.quorum(asker.consistency, policy);
+pub(super) fn quorum(core: &Core, options: ClientOptions, policy: &Policy) -> Quorum {
+    let quorum = core.quorum(options.consistency, policy);
     assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
     assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");
     quorum

@@ -10,29 +10,24 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
-use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
-use annulus_object::value::transaction::Intent;
-use annulus_object::{Dot, Write, lww, value};
+use annulus_object::{Write, value};
 
+use super::Execution;
 use super::batch::{Batch, Missing};
-use super::conflict::Conflict;
-use super::deferred::{Folded, is_cart};
+use super::deferred::is_cart;
 use super::engine_key::EngineKey;
-use super::object::{ReadObject, blind_write, without_removed};
-use super::operations::{BlindWrite, CartRead, Operation, Purpose, Reader, WriteFacts};
-use super::own_writes::{OwnWrite, OwnWrites, Written, misses_own_write};
-use super::owned_key::OwnedKey;
+use super::object::{ReadObject, blind_write};
+use super::operations::{BlindWrite, CartRead, Purpose, Reader, WriteFacts};
+use super::own_writes::{OwnWrite, OwnWrites};
 use super::protocol_requests::{get_request, put_request};
-use super::request::{Parked, QueueId, Reply, ReplyBytes, ReplyTo, Request, Target};
+use super::request::{Parked, Reply, ReplyTo, Request, Target};
 use super::suspects::{may_read_sloppily, request_options};
-use super::task::{CommitMode, TaskKind};
+use super::task::CommitMode;
 use super::tracking::ReadVersion;
-use super::watches::ReadPoint;
-use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Bounds, ClientOptions};
 use crate::commands::draft::Change;
@@ -71,8 +66,8 @@ impl<D: Disk> Execution<D> {
 
     /// Begins another command that only reads.
     pub(super) fn read(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> Reply {
-        self.operations.command_reads += 1;
-        self.begin_read(core, request, Reader::Command(Box::new(request.park(to)), self.operations.command_reads), to)
+        let reader = Reader::Command(Box::new(request.park(to)), self.operations.count_command_read());
+        self.begin_read(core, request, reader, to)
     }
 
     #[inline]
@@ -87,11 +82,17 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    fn begin_cart_read(&mut self, core: &Core, target: Target<'_>, reader: Reader, repairs: u8, to: ReplyTo) {
-        let Target { key, asker, policy } = target;
+    pub(super) fn begin_cart_read(
+        &mut self,
+        core: &Core,
+        target: Target<'_>,
+        reader: Reader,
+        repairs: u8,
+        to: ReplyTo,
+    ) {
         let is_sloppy = may_be_sloppy(&reader);
-        let read = Box::new(CartRead { reader, key: OwnedKey::of(&key), asker, policy: *policy, repairs });
-        let own = self.own_writes.last_unflushed(core, asker.client, key.hash);
+        let read = CartRead::new(target, reader, repairs);
+        let own = self.own_writes.last_unflushed(core, target.options.client, target.key.hash);
         let awaited = own.and_then(|own| self.cart_cache.awaited_write(core, target, own, repairs));
         self.send_read(core, target, Purpose::CartRead(read), awaited, is_sloppy, to);
     }
@@ -123,8 +124,7 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
     ) {
         let write = blind_write(change, request.args);
-        let events = core.collections.events.take();
-        let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply), events });
+        let blind = BlindWrite::new(request.park(to), reply, core.collections.events.take());
         let token = self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(blind));
         let put = blind_put(core, &self.own_writes, token, request, write);
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
@@ -198,159 +198,8 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
-    /// Handles the protocol's answer to a request.
-    pub(super) fn on_answer(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        (token, answer): (ClientToken, &Answer),
-        effects: &Effects,
-    ) {
-        if let Answer::Found { object, reach: reach @ (Reach::Owners | Reach::Nodes) } = answer
-            && Intent::is_in(effects.bytes(object))
-            && self.on_intent_found(core, answers, token, effects.bytes(object), *reach)
-        {
-            return;
-        }
-        let operation = self.operations.remove(token);
-        if operation.is_standalone_write && self.operations.end_standalone_write(operation.hash) {
-            self.continue_loading(core, answers, operation.hash, None);
-        }
-        if let Purpose::Transaction(request) = operation.purpose {
-            return self.on_transaction_answer(core, request, token, answer, effects);
-        }
-        let has_failed = matches!(answer, Answer::Failed(_) | Answer::Found { reach: Reach::Fewer, .. });
-        if !has_failed && !matches!(operation.purpose, Purpose::Record(_)) {
-            self.operations.window.on_completed(operation.class, core.now_us() - operation.began_us);
-        }
-        let written = |dot: Dot, has_no_siblings, context| {
-            let own = OwnWrite { dot, has_no_siblings, absent_from_ms: operation.written.absent_from_ms };
-            Written { own, context: effects.bytes(context) }
-        };
-        match answer {
-            Answer::Failed(failure) => self.on_failed(core, answers, operation, *failure),
-            // The client asked for R replicas.
-            Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
-            Answer::Found { object, reach } => {
-                self.on_object(core, answers, (token, operation), effects.bytes(object), *reach);
-            }
-            Answer::Written { dot, is_alone, context } => {
-                let written = written(*dot, *is_alone, context);
-                self.on_written(core, answers, operation, written, None);
-            }
-            Answer::WrittenBeside { dot, context, newest } => {
-                let written = written(*dot, true, context);
-                self.on_written(core, answers, operation, written, Some(*newest));
-            }
-        }
-    }
-
-    /// Handles the object of a read, which has no intent.
     #[inline]
-    pub(super) fn on_object(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        (token, operation): (ClientToken, Operation),
-        object: &[u8],
-        reach: Reach,
-    ) {
-        // A replica may have replied before it knew the eviction horizon that another reply has brought.
-        let object = without_removed(core, self.engine(), operation.partition, object);
-        // The replicas may not have merged the siblings yet.
-        let object = if operation.is_lww { lww::without_losers(object) } else { object };
-        self.on_found(core, answers, (token, operation), &object, reach);
-    }
-
-    pub(super) fn on_failed(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        operation: Operation,
-        failure: Failure,
-    ) {
-        let Operation { to, client, hash, purpose, .. } = operation;
-        match purpose {
-            Purpose::Round(round) => self.on_round_failed(core, answers, *round.expect("it was kept"), failure),
-            Purpose::LoneWrite(lone) => self.on_round_failed(core, answers, lone.into_round(hash), failure),
-            Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
-            Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Reread => self.observers.watches.on_reread_failed(),
-            Purpose::Removal(removed) => self.removals.on_replicas_read(core, *removed, None),
-            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) | Purpose::VersionedWrite(_) => {
-                self.fail(core, answers, QueueId::new(client, hash), to, failure)
-            }
-        }
-    }
-
-    #[inline]
-    fn on_found(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        (token, operation): (ClientToken, Operation),
-        bytes: &[u8],
-        reach: Reach,
-    ) {
-        let Operation { to, client, partition, hash, purpose, began_us, .. } = operation;
-        let id = QueueId::new(client, hash);
-        let mut object = ReadObject::new(bytes, core.now.unix_ms);
-        let folded = Folded::of(&object, core.now.unix_ms);
-        if folded.is_some() {
-            object = object.with(folded.as_ref());
-        }
-        let reader = match purpose {
-            Purpose::Read(_, Some(own))
-                if !own.is_evicted(self.engine(), partition) && misses_own_write(core, &object, reach, own) =>
-            {
-                return self.fail(core, answers, id, to, Failure::ReadTimeout);
-            }
-            Purpose::Read(reader, _) => reader,
-            Purpose::CartRead(read) => {
-                let CartRead { reader, key, asker, policy, repairs } = *read;
-                let target = Target { key: key.borrow(), asker, policy: &policy };
-                if self.repair_cart(core, target, &object, reach, began_us, repairs) {
-                    return self.begin_cart_read(core, target, reader, repairs + 1, to);
-                }
-                if self.misses_cart_write(core, target, &object, reach) {
-                    return self.fail(core, answers, id, to, Failure::ReadTimeout);
-                }
-                reader
-            }
-            Purpose::Round(round) => {
-                let round = *round.expect("it was kept");
-                let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
-                let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].kind, TaskKind::Lock(_));
-                if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_standalone() {
-                    let read = ReadPoint::new(core, self.engine().eviction_horizon(partition), began_us);
-                    self.observers.watches.on_read(core, hash, &object, read);
-                }
-                return self.on_round_read(core, answers, round, object, reach);
-            }
-            Purpose::Removal(removed) => {
-                return self.removals.on_replicas_read(core, *removed, (reach == Reach::Owners).then_some(object));
-            }
-            Purpose::Reread if reach != Reach::Owners => return self.observers.watches.on_reread_failed(),
-            Purpose::Reread => {
-                let read = ReadPoint::new(core, self.engine().eviction_horizon(partition), began_us);
-                return self.observers.watches.on_reread(core, hash, &object, read);
-            }
-            Purpose::Record(record) => {
-                return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
-            }
-            Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Write(_) | Purpose::VersionedWrite(_) | Purpose::LoneWrite(_) => {
-                unreachable!("a write is answered with its dot")
-            }
-        };
-        if !matches!(reader, Reader::Command(..)) {
-            self.queues.end(id);
-        }
-        answers.answer(core, to, |core, out| self.run_reader(core, reader, hash, object, out));
-    }
-
-    #[inline]
-    fn run_reader(
+    pub(super) fn run_reader(
         &mut self,
         core: &mut Core,
         reader: Reader,
@@ -377,9 +226,9 @@ impl<D: Disk> Execution<D> {
                 writer::error(out, call::WRONG_TYPE)
             }
             Reader::DynGet(tracked) => {
-                if let Some(Target { key, asker, .. }) = tracked.as_deref().map(Parked::target) {
+                if let Some(Target { key, options, .. }) = tracked.as_deref().map(Parked::target) {
                     self.observers.tracking.on_read(
-                        asker.tracked_reader(),
+                        options.tracked_reader(),
                         &key,
                         Some(ReadVersion::of_object(&object)),
                     );
@@ -426,67 +275,6 @@ impl<D: Disk> Execution<D> {
         Reply::Ready
     }
 
-    /// Handles an acknowledged write. `beside` is the newest version that a replica had and the write did not cover.
-    #[inline]
-    fn on_written(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        operation: Operation,
-        written: Written<'_>,
-        beside: Option<Dot>,
-    ) {
-        let Operation { to, client, hash, purpose, is_cart, .. } = operation;
-        if self.observers.has_interest {
-            self.observers.tracking.on_written(client, hash, written.own.dot);
-        }
-        let blind = match purpose {
-            Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Write(blind) => Some(blind),
-            Purpose::VersionedWrite(events) => {
-                core.notifier.commit(None, events);
-                None
-            }
-            Purpose::Round(round) => {
-                let mut round = *round.expect("it was kept");
-                if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
-                    self.tasks.clean_after(&mut round);
-                }
-                return self.on_committed(core, answers, round, Some(written));
-            }
-            Purpose::LoneWrite(lone) => return self.on_lone_written(core, answers, lone, written, beside.is_some()),
-            Purpose::Record(record) => {
-                return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
-            }
-            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_) => {
-                unreachable!("a read is answered with an object")
-            }
-        };
-        let id = QueueId::new(client, hash);
-        let own = written.own;
-        self.own_writes.note(client, hash, own);
-        if is_cart {
-            self.own_writes.note_cart_write(core, &self.cart_cache, client, hash, written);
-        }
-        let Some(mut blind) = blind else {
-            let mut reply = Vec::new();
-            dynamo::write_written(&mut reply, (own.dot, own.has_no_siblings, written.context), hash);
-            return self.finish(core, answers, id, to, &reply);
-        };
-        if blind.command.carries_context() {
-            blind.reply = written.with_attribute(hash, &blind.reply);
-        }
-        match beside {
-            Some(newest) => {
-                self.tasks.resolve_conflict(blind.command, blind.reply, blind.events, Conflict { own, newest })
-            }
-            None => {
-                core.notifier.commit(None, blind.events);
-                self.finish(core, answers, id, to, &blind.reply);
-            }
-        }
-    }
-
     /// Begins the rereads of watched keys that are due. They are no Paxos rounds, which might give a tombstone a new dot.
     pub(super) fn reread_watched(&mut self, core: &Core) {
         while self.replication.has_room()
@@ -498,7 +286,8 @@ impl<D: Disk> Execution<D> {
 
     /// Begins a read for the node itself, from a majority of the key's replicas.
     pub(super) fn read_majority(&mut self, core: &Core, key: Key<'_>, purpose: Purpose) {
-        let target = Target { key, asker: ClientOptions::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
+        let target =
+            Target { key, options: ClientOptions::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
         let token = self.operations.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), purpose);
         let get = get_request(core, token, target, None);
         let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);

@@ -43,9 +43,9 @@ impl OwnWrites {
     /// Records a connection's acknowledged write.
     #[inline]
     pub(super) fn note_with_cart(&mut self, core: &Core, carts: &CartCache, target: Target<'_>, written: Written<'_>) {
-        self.note(target.asker.client, target.key.hash, written.own);
+        self.note(target.options.client, target.key.hash, written.own);
         if is_cart(core, target.policy) {
-            self.note_cart_write(core, carts, target.asker.client, target.key.hash, written);
+            self.note_cart_write(core, carts, target.options.client, target.key.hash, written);
         }
     }
 
@@ -87,7 +87,7 @@ impl OwnWrites {
         object: &ReadObject<'_>,
         reach: Reach,
     ) -> Vec<Dot> {
-        let client = target.asker.client;
+        let client = target.options.client;
         let hash = target.key.hash;
         let last = self.last(client, hash).filter(|own| misses_own_write(core, object, reach, *own));
         let dots = self.cart_writes(client, hash, core.now.unix_ms).chain(last.map(|own| own.dot));

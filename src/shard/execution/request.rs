@@ -158,7 +158,7 @@ impl QueueId {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) key: Key<'a>,
-    pub(super) asker: ClientOptions,
+    pub(super) options: ClientOptions,
     pub(super) policy: &'a Policy,
 }
 
@@ -188,25 +188,25 @@ impl<'a> Request<'a> {
     #[inline]
     pub fn on_key(
         row: &'static Row,
-        (protocol, asker): (Protocol, ClientOptions),
+        (protocol, options): (Protocol, ClientOptions),
         key: Key<'a>,
         args: Args<'a>,
     ) -> Self {
         let partition = key.partition;
         let database = Database::ZERO;
-        Self { row, protocol, asker, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
+        Self { row, protocol, asker: options, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
     }
 
     /// A command for any core. That core hashes the key, if there is one.
     #[inline]
     pub(in crate::shard) fn new(
         row: &'static Row,
-        (protocol, asker): (Protocol, ClientOptions),
+        (protocol, options): (Protocol, ClientOptions),
         database: Database,
         partition: u16,
         args: Args<'a>,
     ) -> Self {
-        Self { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args }
+        Self { row, protocol, asker: options, partition, database, key: None, policy: Policy::DEFAULT, args }
     }
 
     /// A command of the node itself, without a key.
@@ -252,7 +252,7 @@ impl<'a> Request<'a> {
 
     #[inline]
     pub(super) fn target(&self) -> Target<'_> {
-        Target { key: *self.the_key(), asker: self.asker, policy: &self.policy }
+        Target { key: *self.the_key(), options: self.asker, policy: &self.policy }
     }
 
     /// The queue of its connection and key.
@@ -268,8 +268,8 @@ impl<'a> Request<'a> {
 }
 
 #[inline]
-fn carries_context(row: &Row, asker: ClientOptions) -> bool {
-    let consistency = asker.consistency;
+fn carries_context(row: &Row, options: ClientOptions) -> bool {
+    let consistency = options.consistency;
     consistency.attributes && row.command().is_some_and(|command| dynamo::has_attribute(command, consistency))
 }
 
@@ -329,7 +329,7 @@ impl Parked {
     pub(super) fn target(&self) -> Target<'_> {
         let (argument, hash) = self.key.expect("the command has a key");
         let key = Key { bytes: self.args.get(argument), partition: self.partition, hash };
-        Target { key, asker: self.asker, policy: &self.policy }
+        Target { key, options: self.asker, policy: &self.policy }
     }
 
     /// As [`Request::queue`].

@@ -18,7 +18,7 @@ const LOG_EVERY_US: u64 = 10_000_000;
 #[inline]
 pub(super) fn request_options(core: &Core, target: Target<'_>) -> RequestOptions {
     if core.cluster.serves_cut_off(target.policy) {
-        target.asker.consistency.shrinkable()
+        target.options.consistency.shrinkable()
     } else {
         RequestOptions::default()
     }

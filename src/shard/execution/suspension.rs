@@ -53,8 +53,10 @@ impl<D: Disk> Execution<D> {
             }
             Missing::Fold if round.mode == CommitMode::Paxos => {
                 // A long command lets a round of its own commit the fold.
-                let fold =
-                    Task::internal(Target { asker: ClientOptions::internal(), ..round.target() }, TaskKind::Checkpoint);
+                let fold = Task::internal(
+                    Target { options: ClientOptions::internal(), ..round.target() },
+                    TaskKind::Checkpoint,
+                );
                 if self.discard_run(core, answers, &mut round) {
                     round.tasks.push_front(fold);
                     self.tasks.retry(hash, round.tasks);
@@ -114,7 +116,7 @@ impl<D: Disk> Execution<D> {
             first.stops.checkpoints += 1;
             first.stops.oldest_patch = open.tree.oldest_patch();
             checkpoint = Some(Task::internal(
-                Target { asker: ClientOptions::internal(), ..first.target() },
+                Target { options: ClientOptions::internal(), ..first.target() },
                 TaskKind::Checkpoint,
             ));
         }

@@ -146,7 +146,7 @@ impl Task {
 
     /// A task without a client.
     pub(super) fn internal(target: Target<'_>, kind: TaskKind) -> Self {
-        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy, None), kind)
+        Self::new(Origin::Node(OwnedKey::of(&target.key), target.options, *target.policy, None), kind)
     }
 
     /// Tells the job that waits for this task that it has achieved its purpose.
@@ -167,7 +167,7 @@ impl Task {
     pub(super) fn target(&self) -> Target<'_> {
         match &self.origin {
             Origin::Client(command) => command.target(),
-            Origin::Node(key, options, policy, _) => Target { key: key.borrow(), asker: *options, policy },
+            Origin::Node(key, options, policy, _) => Target { key: key.borrow(), options: *options, policy },
         }
     }
 
@@ -207,7 +207,7 @@ pub(super) fn take_batch(waiting: &mut VecDeque<Task>, mode: CommitMode) -> VecD
         _ if task.is_solo || first.is_solo => false,
         CommitMode::Local => task.is_local,
         _ if task.is_long || first.is_long => false,
-        _ => task.least_mode <= mode && task.target().asker.consistency == first.target().asker.consistency,
+        _ => task.least_mode <= mode && task.target().options.consistency == first.target().options.consistency,
     };
     let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();
     if count == waiting.len() { std::mem::take(waiting) } else { waiting.drain(..count).collect() }

@@ -87,8 +87,8 @@ impl Tracking {
     }
 
     /// Whether a read has to pass its version to [`Tracking::on_read`].
-    pub(super) fn wants_read(&self, asker: ClientOptions, key: &Key<'_>) -> bool {
-        asker.tracked_reader().is_some() || self.reporter.has_prefix_of(key)
+    pub(super) fn wants_read(&self, options: ClientOptions, key: &Key<'_>) -> bool {
+        options.tracked_reader().is_some() || self.reporter.has_prefix_of(key)
     }
 
     /// Observes a read. It has no version if it has seen uncommitted changes, and then NOLOOP does not hide their write.
@@ -211,17 +211,17 @@ impl<D: Disk> Batch<'_, D> {
     #[cold]
     pub(super) fn track(&mut self, core: &mut Core, request: &Request<'_>, was_changed: bool) {
         let key = request.the_key();
-        let asker = request.asker;
+        let options = request.asker;
         let is_changed = !matches!(self.change, Change::None);
-        if is_changed && !was_changed && asker.tracking.is_noloop() {
-            self.observers.expect_own_write(core, asker.client, key);
+        if is_changed && !was_changed && options.tracking.is_noloop() {
+            self.observers.expect_own_write(core, options.client, key);
         } else if is_changed {
-            self.observers.tracking.tracker.noloop.on_change(asker, key.hash);
+            self.observers.tracking.tracker.noloop.on_change(options, key.hash);
         }
-        let has_called = std::mem::take(&mut core.collections.script_reader) == asker.client;
-        if self.observers.tracking.wants_read(asker, key) && has_read(request, has_called) {
+        let has_called = std::mem::take(&mut core.collections.script_reader) == options.client;
+        if self.observers.tracking.wants_read(options, key) && has_read(request, has_called) {
             let version = (!is_changed).then(|| read_version_of(&mut self.source));
-            self.observers.tracking.on_read(asker.tracked_reader(), key, version);
+            self.observers.tracking.on_read(options.tracked_reader(), key, version);
         }
     }
 }

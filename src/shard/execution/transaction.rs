@@ -18,15 +18,12 @@ mod cleanup;
 mod commit_records;
 mod coordinator;
 mod intent_reads;
-mod intents;
 mod local_commit;
 mod locks;
-mod long_pass;
 mod message;
 pub(super) mod outcome_cache;
 mod outcomes;
 mod scheduler;
-mod two_phase;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,7 +44,7 @@ use outcome_cache::OutcomeCache;
 
 pub(super) use batch_memory::BatchMemory;
 pub(super) use cleanup::CleanupWaiter;
-pub(super) use long_pass::LongPass;
+pub(super) use coordinator::LongPass;
 pub(super) use message::BatchRef;
 pub(in crate::shard) use message::Envelope;
 pub(in crate::shard) use outcomes::is_outcome_frame;

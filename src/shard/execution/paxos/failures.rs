@@ -87,7 +87,7 @@ impl<D: Disk> Execution<D> {
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
             return self.tasks.retry(round.hash, round.tasks);
         }
-        let consistency = first.target().asker.consistency;
+        let consistency = first.target().options.consistency;
         if (failure == Failure::TooLarge || failure.fullness().is_some()) && round.tasks.len() > 1 {
             return self.tasks.retry_one_by_one(round);
         }
@@ -105,7 +105,7 @@ impl<D: Disk> Execution<D> {
         if round.mode == CommitMode::Paxos && failure == Failure::NoReplicas {
             // Each would wait for the same acceptors until its own deadline.
             let waiting = &mut self.tasks.of(hash).waiting;
-            let is_alike = |task: &mut Task| task.needs_majority() && task.target().asker.consistency == consistency;
+            let is_alike = |task: &mut Task| task.needs_majority() && task.target().options.consistency == consistency;
             failed.extend(std::iter::from_fn(|| waiting.pop_front_if(is_alike)));
         }
         failed.iter().for_each(|task| self.fail_task(core, answers, task, failure));

@@ -85,12 +85,12 @@ impl<D: Disk> Execution<D> {
             return Err(tasks);
         }
         let target = tasks[0].target();
-        let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.asker, target.policy)) else {
+        let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.options, target.policy)) else {
             return Err(tasks);
         };
         let unflushed = without_flushed(&bytes, core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
-        let result = if may_run_on(core, &self.own_writes, target.asker.client, hash, &object) {
+        let result = if may_run_on(core, &self.own_writes, target.options.client, hash, &object) {
             self.run_on_own_copy(core, answers, Round::new(hash, tasks, CommitMode::Paxos), object)
         } else {
             Err(tasks)

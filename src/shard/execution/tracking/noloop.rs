@@ -37,8 +37,8 @@ impl NoloopWrites {
     }
 
     /// Observes any other command whose batch changes the key.
-    pub(super) fn on_change(&mut self, asker: ClientOptions, hash: u128) {
-        if self.writes.get(&hash).is_some_and(|write| write.client != asker.client || !asker.tracking.is_noloop()) {
+    pub(super) fn on_change(&mut self, options: ClientOptions, hash: u128) {
+        if self.writes.get(&hash).is_some_and(|write| write.client != options.client || !options.tracking.is_noloop()) {
             self.forget(hash);
         }
     }

@@ -121,12 +121,12 @@ impl Cleanups {
     /// The task of a cleanup, which the caller queues.
     pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
         self.in_flight += 1;
-        let mut asker = ClientOptions::internal();
+        let mut options = ClientOptions::internal();
         let majority = majority_quorum(core, key.partition).w;
-        asker.consistency.set(Count::R, majority);
-        asker.consistency.set(Count::W, majority);
+        options.consistency.set(Count::R, majority);
+        options.consistency.set(Count::W, majority);
         Task::internal(
-            Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) },
+            Target { key, options, policy: core.cluster.keyspaces.policy(key.bytes) },
             TaskKind::Cleanup(waiter),
         )
     }

@@ -175,7 +175,7 @@ pub(super) fn is_record_available(core: &Core, partition: u16) -> bool {
 }
 
 fn target_of(key: Key<'_>) -> Target<'_> {
-    Target { key, asker: ClientOptions::internal(), policy: &Policy::DEFAULT }
+    Target { key, options: ClientOptions::internal(), policy: &Policy::DEFAULT }
 }
 
 impl<D: Disk> Execution<D> {

@@ -8,6 +8,9 @@
 //!
 //! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
 
+mod long_pass;
+mod two_phase;
+
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,14 +19,13 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::Contention;
 use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::{Disk, Key};
-use annulus_object::{Clock, Database, KeyMap};
+use annulus_object::{Database, KeyMap};
 
 use super::batch_memory::{BatchMemory, Shortage};
-use super::locks::{Grant, LockRequest};
+use super::locks::{Grant, GrantedKeys, LockRequest};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
-use super::two_phase::Votes;
-use super::{LongPass, TransactionEvent, Transactions, refusal};
+use super::{TransactionEvent, Transactions, refusal};
 use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
@@ -38,11 +40,13 @@ use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::memory_waiters::MemoryWaiter;
 use crate::shard::execution::owned_key::{OwnedKey, key_of};
+pub(in crate::shard::execution) use long_pass::LongPass;
+use two_phase::Votes;
 
 /// After so many passes the transactions that have ended commit without the others.
 const PASSES_MAX: u32 = 4;
 /// Later attempts may tolerate concurrent plain writes and expiries.
-pub(super) const STRICT_ATTEMPTS: u32 = 3;
+const STRICT_ATTEMPTS: u32 = 3;
 /// A batch is refused after so many aborts, or so many request timeouts after its first.
 const ABORTS_MAX: u32 = 32;
 const RETRY_TIMEOUTS: u64 = 4;
@@ -50,9 +54,6 @@ const RETRY_TIMEOUTS: u64 = 4;
 const BACKOFF_US: u64 = 2_000;
 /// A batch that gets no lock for this long suspects a deadlock. The time doubles whenever it passes.
 const LOCK_TIMEOUT_US: u64 = 100_000;
-const COPIED_BYTES_MAX: usize = 256 << 20;
-/// The limit on keys bounds the sum of smaller values.
-const LARGE_VALUE_BYTES: usize = 1024;
 const LISTINGS_MAX: usize = 100;
 
 const TOO_LARGE: &str =
@@ -62,7 +63,7 @@ const NEVER_FITS: &str =
 const TOO_MANY_LISTINGS: &str = "ERR a transaction lists keys by at most 100 patterns; nothing was changed";
 const CHANGED_MEANWHILE: &str = "BUSY the keys of this transaction keep changing; nothing was changed: send it again";
 
-pub(super) enum Phase {
+enum Phase {
     /// The next attempt begins at this time.
     Waiting(u64),
     AwaitingMemory,
@@ -76,29 +77,21 @@ pub(super) enum Phase {
 
 /// The state of one attempt of a batch.
 #[derive(Default)]
-pub(super) struct Attempt {
+struct Attempt {
     /// The keys that it has asked for, by their hashes.
-    pub(super) keys: KeyMap<OwnedKey>,
+    keys: KeyMap<OwnedKey>,
     locks: LockSet,
     lock_timeouts: u32,
     progress_us: u64,
     /// The trees that it has lent out.
     fetches: usize,
-    pub(super) passes: u32,
+    passes: u32,
     /// The time of its commands, from its first pass on.
     now_ms: Option<u64>,
-    first_expiry_ms: Option<u64>,
-    last_read_ms: u64,
-    /// The highest clock of the versions that it has read.
-    pub(super) highest: Clock,
-    /// The sizes of its large values, and their sum.
-    large_values: BTreeMap<u128, usize>,
-    copied_bytes: usize,
-    has_local_lock: bool,
-    has_paxos_lock: bool,
+    granted: GrantedKeys,
     /// Its further locks do not wait for a majority to return.
     fails_fast: bool,
-    pub(super) endings: Vec<Ending>,
+    endings: Vec<Ending>,
 }
 
 impl Attempt {
@@ -111,21 +104,7 @@ impl Attempt {
 
     fn accept(&mut self, hash: u128, grant: Grant) -> LockedKey {
         self.locks.on_answer(hash, true);
-        self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
-        self.last_read_ms = self.last_read_ms.max(grant.read_ms);
-        self.highest = self.highest.max(grant.highest);
-        if grant.bytes >= LARGE_VALUE_BYTES {
-            self.copied_bytes += grant.bytes;
-            self.copied_bytes -= self.large_values.insert(hash, grant.bytes).unwrap_or(0);
-        }
-        self.has_local_lock |= grant.is_local;
-        self.has_paxos_lock |= !grant.is_local;
-        grant.key
-    }
-
-    /// Whether there is no instant at which all its keys were as it has read them.
-    fn has_expired_key(&self) -> bool {
-        self.first_expiry_ms.is_some_and(|expiry_ms| expiry_ms <= self.last_read_ms)
+        self.granted.add(hash, grant)
     }
 }
 
@@ -139,15 +118,15 @@ type Listing = (Database, Vec<u8>, Arc<[Vec<u8>]>);
 /// Transactions that share their locks and their commit.
 pub(super) struct TransactionBatch {
     /// Each attempt has a new one.
-    pub(super) number: u64,
-    pub(super) phase: Phase,
-    pub(super) attempt: Attempt,
-    pub(super) members: Vec<Pending>,
-    pub(super) memory: BatchMemory,
+    number: u64,
+    phase: Phase,
+    attempt: Attempt,
+    members: Vec<Pending>,
+    memory: BatchMemory,
     resources: Vec<u128>,
     clients: Arc<[u64]>,
     seed: u64,
-    pub(super) aborts: u32,
+    aborts: u32,
     deadline_us: Option<u64>,
     listings: Vec<Listing>,
     /// The keys that have lacked a majority. A retry that waited for them again could lose its other locks again.
@@ -159,7 +138,7 @@ pub(super) struct TransactionBatch {
 impl TransactionBatch {
     /// Whether it commits beside concurrent plain writes and expiries, which could otherwise starve it (rule TX4). Under
     /// `strict` it is refused instead.
-    pub(super) fn tolerates_races(&self, core: &Core) -> bool {
+    fn tolerates_races(&self, core: &Core) -> bool {
         self.aborts >= STRICT_ATTEMPTS && core.runtime.transactions != TransactionMode::Strict
     }
 
@@ -175,7 +154,7 @@ impl TransactionBatch {
         workspace
     }
 
-    pub(super) fn trace(&mut self, core: &Core, phase: &'static str) {
+    fn trace(&mut self, core: &Core, phase: &'static str) {
         for member in &mut self.members {
             member.trace(core, phase);
         }
@@ -242,18 +221,21 @@ impl Batches {
         self.all.remove(&number).expect("a batch awaits its answers")
     }
 
-    pub(super) fn keep(&mut self, batch: Box<TransactionBatch>) {
+    fn keep(&mut self, batch: Box<TransactionBatch>) {
         self.all.insert(batch.number, batch);
     }
 
     pub(super) fn begin(&mut self, core: &mut Core, members: Vec<Pending>, resources: Vec<u128>) {
-        let clients =
-            members.iter().filter(|_| !core.cluster.is_standalone()).map(|member| member.transaction.asker.client);
+        let clients = if core.cluster.is_standalone() {
+            BTreeSet::new()
+        } else {
+            members.iter().map(|member| member.transaction.asker.client).collect()
+        };
         let batch = TransactionBatch {
             number: 0,
             phase: Phase::Waiting(0),
             attempt: Attempt::default(),
-            clients: clients.collect::<BTreeSet<_>>().into_iter().collect(),
+            clients: clients.into_iter().collect(),
             memory: BatchMemory::new(core, members.len(), None),
             members,
             resources,
@@ -352,7 +334,7 @@ impl<D: Disk> Execution<D> {
             let key = batch.attempt.keys[&hash].clone();
             self.transactions.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
         }
-        let is_too_large = batch.attempt.copied_bytes > COPIED_BYTES_MAX;
+        let is_too_large = batch.attempt.granted.is_too_large();
         if !is_too_large && !batch.attempt.locks.is_complete() {
             self.transactions.batches.keep(batch);
         } else if !is_too_large && batch.memory.shortage().is_none() {
@@ -378,7 +360,7 @@ impl<D: Disk> Execution<D> {
             let kind = if combines { RefusalKind::Other } else { RefusalKind::Limit };
             return self.transactions.split_batch(core, batch, &refusal(kind, NEVER_FITS));
         };
-        let client = first.asker.client;
+        let client = first.options.client;
         drop(batch.memory.close());
         batch.trace(core, "memory");
         batch.phase = Phase::AwaitingMemory;
@@ -389,10 +371,10 @@ impl<D: Disk> Execution<D> {
 
     fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
         let own = BatchRef { core: core.number, number: batch.number };
-        let asker = batch.members[0].transaction.asker;
+        let options = batch.members[0].transaction.asker;
         let mut lender = self.lender(core, own);
         let mut requests = Vec::new();
-        while batch.attempt.copied_bytes <= COPIED_BYTES_MAX
+        while !batch.attempt.granted.is_too_large()
             && let Some(hash) = batch.attempt.locks.next_request()
         {
             let key = batch.attempt.keys[&hash].clone();
@@ -414,7 +396,7 @@ impl<D: Disk> Execution<D> {
             let clients = Arc::clone(&batch.clients);
             let fails_fast = batch.attempt.fails_fast;
             let memory = batch.memory.clone();
-            let request = LockRequest { batch: own, key, asker, clients, fails_fast, memory };
+            let request = LockRequest { batch: own, key, options, clients, fails_fast, memory };
             self.transactions.mailbox.send(to, Message::Lock(request));
         }
     }
@@ -424,9 +406,8 @@ impl<D: Disk> Execution<D> {
         let mut workspace = batch.take_workspace(Phase::OnThread);
         let attempt = &mut batch.attempt;
         attempt.passes += 1;
-        // No command may see a key that has expired.
-        let last_ms = attempt.first_expiry_ms.map_or(u64::MAX, |expiry_ms| expiry_ms - 1);
-        let now_ms = *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(last_ms));
+        let now_ms =
+            *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(attempt.granted.last_live_ms()));
         if batch.is_long {
             self.worker.queue_pass(LongPass::new(core, batch.number, workspace, now_ms));
             self.worker.pass_thread(core, &mut self.tasks);
@@ -435,7 +416,7 @@ impl<D: Disk> Execution<D> {
         let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
         let lock = &mut |name: &[u8]| {
             let key = lender.locate(name)?;
-            if attempt.copied_bytes > COPIED_BYTES_MAX {
+            if attempt.granted.is_too_large() {
                 return None;
             }
             let grant = lender.try_lock(&key, &batch.memory)?;
@@ -448,7 +429,7 @@ impl<D: Disk> Execution<D> {
         self.after_pass(core, batch, needs);
     }
 
-    pub(super) fn after_pass(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, needs: Option<Needs>) {
+    fn after_pass(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, needs: Option<Needs>) {
         let has_ended = batch.workspace().ended() > 0;
         let is_slow = |needs: &Needs| needs.thread || needs.listing.is_some() || batch.attempt.passes >= PASSES_MAX;
         let Some(needs) = needs.filter(|needs| !(has_ended && is_slow(needs))) else {
@@ -498,10 +479,8 @@ impl<D: Disk> Execution<D> {
 
     /// Commits the transactions that have ended, and returns the others to the scheduler.
     fn commit_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
-        let attempt = &batch.attempt;
-        // The cores of a node learn of its first peer one by one.
-        let has_joined = if core.cluster.is_standalone() { attempt.has_paxos_lock } else { attempt.has_local_lock };
-        if has_joined || attempt.has_expired_key() && !batch.tolerates_races(core) {
+        let granted = &batch.attempt.granted;
+        if granted.spans_join(core) || granted.has_expired_key() && !batch.tolerates_races(core) {
             self.transactions.unlock_all(core, &mut batch, Phase::Committing);
             return self.transactions.retry_batch(core, batch, None);
         }
@@ -515,8 +494,9 @@ impl<D: Disk> Execution<D> {
         let falls_back = batch.members[0].transaction.suspends_pipeline(&endings[0]);
         batch.attempt.endings = endings;
         let mut used = Vec::with_capacity(results.len());
-        let askers = batch.members.iter().map(|member| member.transaction.asker);
-        let noloop: BTreeSet<_> = askers.filter(|asker| asker.tracking.is_noloop()).map(|asker| asker.client).collect();
+        let options = batch.members.iter().map(|member| member.transaction.asker);
+        let noloop: BTreeSet<_> =
+            options.filter(|options| options.tracking.is_noloop()).map(|options| options.client).collect();
         for mut result in results {
             let key = key_of(core, &result.name);
             let noloop_writer =
@@ -550,18 +530,18 @@ impl<D: Disk> Execution<D> {
 }
 
 impl Transactions {
-    pub(super) fn send_to_participant(&mut self, core: &Core, key: &Key<'_>, message: Message) {
+    fn send_to_participant(&mut self, core: &Core, key: &Key<'_>, message: Message) {
         self.mailbox.send(core.map.core_of(key.partition), message);
     }
 
-    pub(super) fn send_unlock(&mut self, core: &Core, key: &Key<'_>, tree: Option<Box<OpenTree>>) {
+    fn send_unlock(&mut self, core: &Core, key: &Key<'_>, tree: Option<Box<OpenTree>>) {
         self.send_to_participant(core, key, Message::Unlock { hash: key.hash, tree });
     }
 
     pub(super) fn on_locked(&mut self, core: &Core, number: u64, key: &Key<'_>, grant: Result<Box<Grant>, Refusal>) {
         let Some(batch) = self.batches.locking(number) else {
             if let Ok(grant) = grant {
-                self.send_unlock(core, key, grant.key.source.tree);
+                self.send_unlock(core, key, grant.into_tree());
             }
             return;
         };
@@ -576,7 +556,7 @@ impl Transactions {
         }
         if let Ok(grant) = &grant {
             // A node that has no copy of the key learns its size only now.
-            batch.memory.try_add_record(key.hash, grant.bytes);
+            batch.memory.try_add_record(key.hash, grant.bytes());
         }
         let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
         batch.workspace().insert(key.bytes, locked);

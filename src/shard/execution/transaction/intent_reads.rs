@@ -13,7 +13,7 @@ use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::transaction::decision::Outcome;
-use annulus_engine::{Disk, Key};
+use annulus_engine::Disk;
 use annulus_object::value::transaction::{BatchId, Image, Intent};
 
 use super::commit_records::is_record_available;
@@ -38,7 +38,7 @@ const STALE_WAIT_US: u64 = 500_000;
 struct ParkedRead {
     token: ClientToken,
     key: OwnedKey,
-    asker: ClientOptions,
+    options: ClientOptions,
     /// `None` for a read outside a round.
     mode: Option<CommitMode>,
     object: Vec<u8>,
@@ -50,7 +50,7 @@ struct ParkedRead {
 impl ParkedRead {
     fn target<'a>(&'a self, core: &'a Core) -> Target<'a> {
         let key = self.key.borrow();
-        Target { key, asker: self.asker, policy: core.cluster.keyspaces.policy(key.bytes) }
+        Target { key, options: self.options, policy: core.cluster.keyspaces.policy(key.bytes) }
     }
 
     fn may_be_stale(&self, core: &Core) -> bool {
@@ -130,11 +130,10 @@ impl<D: Disk> Execution<D> {
         };
         let is_valid = |(_, intent): &(_, Intent<'_>)| u32::from(intent.batch().partition()) < core.map.partitions();
         let Some((_, intent)) = Intent::find(object).filter(is_valid) else { return false };
-        let key = OwnedKey::of(&Key { bytes: intent.key(), partition: operation.partition, hash: operation.hash });
-        let asker = ClientOptions { consistency: operation.consistency, ..ClientOptions::internal() };
+        let (key, options) = operation.key_and_options(intent.key());
         let since_us = core.now_us();
         let read =
-            ParkedRead { token, key, asker, mode, object: object.to_vec(), reach, since_us, renewed_us: since_us };
+            ParkedRead { token, key, options, mode, object: object.to_vec(), reach, since_us, renewed_us: since_us };
         let id = intent.batch();
         let transactions = &mut self.transactions;
         transactions.is_active = true;

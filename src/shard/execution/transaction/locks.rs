@@ -3,6 +3,9 @@
 //!
 //! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
 
+mod granted_keys;
+mod intents;
+
 use std::sync::Arc;
 
 use annulus_cluster::data_plane::effect::{Failure, Reach};
@@ -13,7 +16,6 @@ use annulus_object::value::tree::TreeId;
 use annulus_object::{Clock, Dot, Fullness, KeyMap};
 use smallvec::SmallVec;
 
-use super::intents::Voting;
 use super::message::{BatchRef, Message};
 use super::{BatchMemory, CleanupWaiter, Transactions, refusal, refusal_of};
 use crate::commands::call::{self, NotLoaded, Stop};
@@ -38,6 +40,8 @@ use crate::shard::execution::task_queues::{BatchState, TaskQueues};
 use crate::shard::execution::tracking::ReadVersion;
 use crate::shard::execution::trees::{FetchAccount, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
+pub(super) use granted_keys::GrantedKeys;
+use intents::Voting;
 
 /// The interval between the renewals of an awaited lock.
 const RENEWAL_US: u64 = 100_000;
@@ -50,7 +54,7 @@ const KEPT_CAPACITY: usize = 1024;
 pub(super) struct LockRequest {
     pub(super) batch: BatchRef,
     pub(super) key: OwnedKey,
-    pub(super) asker: ClientOptions,
+    pub(super) options: ClientOptions,
     /// The read has to show the last writes of these clients.
     pub(super) clients: Arc<[u64]>,
     pub(super) fails_fast: bool,
@@ -59,12 +63,12 @@ pub(super) struct LockRequest {
 
 /// A granted lock, as the coordinator sees it.
 pub(super) struct Grant {
-    pub(super) key: LockedKey,
-    pub(super) bytes: usize,
-    pub(super) expires_at_ms: Option<u64>,
-    pub(super) read_ms: u64,
-    pub(super) highest: Clock,
-    pub(super) is_local: bool,
+    key: LockedKey,
+    bytes: usize,
+    expires_at_ms: Option<u64>,
+    read_ms: u64,
+    highest: Clock,
+    is_local: bool,
     /// See [`EngineKey::versioned_original`].
     original: Option<Dot>,
     /// For client tracking, while the node has any.
@@ -72,6 +76,15 @@ pub(super) struct Grant {
 }
 
 impl Grant {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The key's tree, which goes back to the participant if the lock is not needed.
+    pub(super) fn into_tree(self) -> Option<Box<OpenTree>> {
+        self.key.source.tree
+    }
+
     /// Copies a key, and moves its tree.
     fn of<D: Disk>(
         source: &mut TreeSource<'_, D>,
@@ -99,15 +112,25 @@ impl Grant {
     }
 }
 
+/// A participant's answer to the request to prepare its key.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Vote {
+    pub(super) failure: Option<Failure>,
+    /// An acceptor has a plain version that the batch has not read.
+    pub(super) has_unread: bool,
+    /// The key may have an intent, so the participant awaits the decision.
+    pub(super) has_intent: bool,
+}
+
 /// A granted lock, as the participant sees it.
-pub(super) struct HeldLock {
-    pub(super) batch: BatchRef,
-    pub(super) round: Round,
+struct HeldLock {
+    batch: BatchRef,
+    round: Round,
     /// The result of the prepare, without an intent.
-    pub(super) object: Vec<u8>,
-    pub(super) reach: Reach,
-    pub(super) read_ms: u64,
-    pub(super) voting: Option<Voting>,
+    object: Vec<u8>,
+    reach: Reach,
+    read_ms: u64,
+    voting: Option<Voting>,
     is_awaited: bool,
     /// A log write has failed since the key was copied.
     is_stale: bool,
@@ -161,11 +184,11 @@ impl Locks {
     }
 
     /// Takes a held lock, until [`Locks::keep`] or [`Execution::end_lock`].
-    pub(super) fn take(&mut self, hash: u128) -> Box<HeldLock> {
+    fn take(&mut self, hash: u128) -> Box<HeldLock> {
         self.keys.get_mut(&hash).and_then(|key| key.held.take()).expect("the coordinator holds the lock")
     }
 
-    pub(super) fn keep(&mut self, held: Box<HeldLock>) {
+    fn keep(&mut self, held: Box<HeldLock>) {
         let key = self.keys.get_mut(&held.round.hash).expect("the lock was requested");
         assert!(key.held.replace(held).is_none(), "one batch holds a key");
     }
@@ -292,8 +315,10 @@ impl<D: Disk> Lender<'_, D> {
         source.generation = observers.watches.generation(key.hash);
         let version = observers.tracking.on_locked(&mut source, self.has_tracking_clients);
         let grant = Grant { version, ..Grant::of(&mut source, policy, fullness, self.now_ms).ok()? };
-        let task =
-            Task::internal(Target { key: *key, asker: ClientOptions::internal(), policy }, TaskKind::Lock(self.batch));
+        let task = Task::internal(
+            Target { key: *key, options: ClientOptions::internal(), policy },
+            TaskKind::Lock(self.batch),
+        );
         let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
         transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
@@ -320,9 +345,11 @@ impl<D: Disk> Execution<D> {
         let key = request.key.borrow();
         let writes =
             request.clients.iter().filter_map(|client| Some((self.own_writes.last(*client, key.hash)?.dot, *client)));
-        let asker =
-            ClientOptions { client: writes.max().map_or(request.asker.client, |(_, client)| client), ..request.asker };
-        let target = Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) };
+        let options = ClientOptions {
+            client: writes.max().map_or(request.options.client, |(_, client)| client),
+            ..request.options
+        };
+        let target = Target { key, options, policy: core.cluster.keyspaces.policy(key.bytes) };
         if request.fails_fast && !core.cluster.is_standalone() && !has_majority(core, target) {
             return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::NoReplicas));
         }
@@ -498,7 +525,7 @@ impl<D: Disk> Execution<D> {
         self.end_lock(core, &held);
     }
 
-    pub(super) fn end_lock(&mut self, core: &Core, held: &HeldLock) {
+    fn end_lock(&mut self, core: &Core, held: &HeldLock) {
         self.release(core, &held.round);
         self.transactions.locks.remove(held.round.hash, held.batch);
         self.tasks.end_batch(held.round.hash);

@@ -11,9 +11,8 @@ use annulus_cluster::paxos::Contention;
 use annulus_cluster::transaction::decision::{Decision, Outcome};
 use annulus_object::value::transaction::BatchId;
 
-use super::intents::Vote;
 use super::local_commit::LocalMessage;
-use super::locks::{Grant, LockRequest};
+use super::locks::{Grant, LockRequest, Vote};
 use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
 use crate::commands::transaction::{KeyResult, Refusal, Transaction};

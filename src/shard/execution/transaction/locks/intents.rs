@@ -12,10 +12,7 @@ use annulus_engine::{Disk, Engine};
 use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
 
-use super::locks::HeldLock;
-use super::message::Message;
-use super::outcomes::outcome_of;
-use super::{CleanupWaiter, TransactionRequest};
+use super::{HeldLock, Vote};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
@@ -31,15 +28,9 @@ use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::CommitMode;
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Vote {
-    pub(super) failure: Option<Failure>,
-    /// An acceptor has a plain version that the batch has not read.
-    pub(super) has_unread: bool,
-    /// The key may have an intent, so the participant awaits the decision.
-    pub(super) has_intent: bool,
-}
+use crate::shard::execution::transaction::message::Message;
+use crate::shard::execution::transaction::outcomes::outcome_of;
+use crate::shard::execution::transaction::{CleanupWaiter, TransactionRequest};
 
 /// A participant's intent.
 pub(super) struct Voting {
@@ -64,7 +55,13 @@ fn has_vanished<D: Disk>(
 }
 
 impl<D: Disk> Execution<D> {
-    pub(super) fn on_prepare(&mut self, core: &mut Core, id: Option<BatchId>, hash: u128, mut result: KeyResult) {
+    pub(in crate::shard::execution::transaction) fn on_prepare(
+        &mut self,
+        core: &mut Core,
+        id: Option<BatchId>,
+        hash: u128,
+        mut result: KeyResult,
+    ) {
         let mut held = self.transactions.locks.take(hash);
         let HeldLock { round, object, reach, read_ms, voting, .. } = &mut *held;
         let object = ReadObject::new(object, *read_ms);
@@ -163,7 +160,13 @@ impl<D: Disk> Execution<D> {
         self.tell_with(core, Event::ClaimedPut { claim, put }, options);
     }
 
-    pub(super) fn on_vote_answer(&mut self, core: &Core, hash: u128, answer: &Answer, effects: &Effects) {
+    pub(in crate::shard::execution::transaction) fn on_vote_answer(
+        &mut self,
+        core: &Core,
+        hash: u128,
+        answer: &Answer,
+        effects: &Effects,
+    ) {
         let mut held = self.transactions.locks.take(hash);
         let (dot, context, beside) = match answer {
             Answer::Failed(failure) => {
@@ -190,7 +193,7 @@ impl<D: Disk> Execution<D> {
             let own = OwnWrite { dot, has_no_siblings: true, absent_from_ms: voting.absent_from_ms };
             let target = held.round.target();
             for client in &voting.writers {
-                let target = Target { asker: ClientOptions { client: *client, ..target.asker }, ..target };
+                let target = Target { options: ClientOptions { client: *client, ..target.options }, ..target };
                 self.own_writes.note_with_cart(
                     core,
                     &self.cart_cache,
@@ -209,7 +212,13 @@ impl<D: Disk> Execution<D> {
         if vote.has_intent { self.transactions.locks.keep(held) } else { self.end_lock(core, &held) }
     }
 
-    pub(super) fn on_finish(&mut self, core: &Core, id: BatchId, hash: u128, decision: Decision) {
+    pub(in crate::shard::execution::transaction) fn on_finish(
+        &mut self,
+        core: &Core,
+        id: BatchId,
+        hash: u128,
+        decision: Decision,
+    ) {
         let mut held = self.transactions.locks.take(hash);
         let mut waiter = CleanupWaiter::Nobody;
         if decision == Decision::Committed {

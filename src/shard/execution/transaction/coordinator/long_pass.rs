@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use annulus_engine::Disk;
 
-use super::coordinator::Phase;
+use super::Phase;
 use crate::commands::call::{CollectionState, Scope};
 use crate::commands::transaction::{Needs, Workspace};
 use crate::node::Node;

@@ -11,17 +11,17 @@ use annulus_engine::Disk;
 use annulus_object::value::transaction::BatchId;
 use annulus_replica_store::ReplicaStore;
 
-use super::commit_records::RecordChange;
-use super::coordinator::{Phase, STRICT_ATTEMPTS, TransactionBatch};
-use super::intents::Vote;
-use super::message::Message;
-use super::outcomes::outcome_of;
-use super::{Transactions, refusal, refusal_of};
+use super::{Phase, STRICT_ATTEMPTS, TransactionBatch};
 use crate::bugs;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::transaction::commit_records::RecordChange;
+use crate::shard::execution::transaction::locks::Vote;
+use crate::shard::execution::transaction::message::Message;
+use crate::shard::execution::transaction::outcomes::outcome_of;
+use crate::shard::execution::transaction::{Transactions, refusal, refusal_of};
 
 /// The most votes in flight.
 const WINDOW: usize = 256;
@@ -93,7 +93,13 @@ fn votes_of(phase: &mut Phase) -> &mut Votes {
 }
 
 impl Transactions {
-    pub(super) fn on_voted(&mut self, core: &mut Core, number: u64, hash: u128, vote: Vote) {
+    pub(in crate::shard::execution::transaction) fn on_voted(
+        &mut self,
+        core: &mut Core,
+        number: u64,
+        hash: u128,
+        vote: Vote,
+    ) {
         let mut batch = self.batches.take(number);
         let tolerates_races = batch.tolerates_races(core);
         let votes = votes_of(&mut batch.phase);
@@ -104,7 +110,7 @@ impl Transactions {
         }
         core.counts.add(Metric::TransactionRaces, (vote.has_unread && !is_strict).into());
         let is_conflict = vote.has_unread && is_strict && !mutated(Mutation::PlainWriteIgnored);
-        let failure = vote.failure.filter(|_| !(vote.has_intent && mutated(Mutation::CommitBeforeIntents)));
+        let failure = if vote.has_intent && mutated(Mutation::CommitBeforeIntents) { None } else { vote.failure };
         votes.veto = votes.veto.or(failure.map(Veto::Failed)).or(is_conflict.then_some(Veto::Conflict));
         self.continue_voting(core, batch);
     }
@@ -124,7 +130,8 @@ impl Transactions {
                 );
             }
         }
-        match votes.id.filter(|_| !votes.intents.is_empty()) {
+        let id = if votes.intents.is_empty() { None } else { votes.id };
+        match id {
             _ if votes.in_flight > 0 => {}
             _ if votes.veto.is_some() => return self.decide(core, batch, Decision::Aborted),
             None => return self.decide(core, batch, Decision::Committed),
@@ -138,7 +145,12 @@ impl Transactions {
         self.batches.keep(batch);
     }
 
-    pub(super) fn on_decided(&mut self, core: &mut Core, number: u64, decision: Option<Decision>) {
+    pub(in crate::shard::execution::transaction) fn on_decided(
+        &mut self,
+        core: &mut Core,
+        number: u64,
+        decision: Option<Decision>,
+    ) {
         let mut batch = self.batches.take(number);
         votes_of(&mut batch.phase).veto = decision.is_none().then_some(Veto::Failed(Failure::NoReplicas));
         self.decide(core, batch, decision.unwrap_or(Decision::Aborted));
@@ -191,7 +203,7 @@ impl Transactions {
         let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
         let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
         let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
-        let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.highest));
+        let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.granted.highest()));
         if let Some(id) = id {
             self.inquiries.begin_own(id);
         }

@@ -1,0 +1,64 @@
+//! The sum of the locks that an attempt of a batch was granted: the size and the age of its copies.
+
+use std::collections::BTreeMap;
+
+use annulus_object::Clock;
+
+use super::Grant;
+use crate::commands::transaction::LockedKey;
+use crate::shard::core::Core;
+
+const COPIED_BYTES_MAX: usize = 256 << 20;
+/// The limit on keys bounds the sum of smaller values.
+const LARGE_VALUE_BYTES: usize = 1024;
+
+#[derive(Default)]
+pub(in crate::shard::execution::transaction) struct GrantedKeys {
+    first_expiry_ms: Option<u64>,
+    last_read_ms: u64,
+    highest: Clock,
+    /// The sizes of the large values, and their sum.
+    large_values: BTreeMap<u128, usize>,
+    copied_bytes: usize,
+    has_local_lock: bool,
+    has_paxos_lock: bool,
+}
+
+impl GrantedKeys {
+    pub(in crate::shard::execution::transaction) fn add(&mut self, hash: u128, grant: Grant) -> LockedKey {
+        self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
+        self.last_read_ms = self.last_read_ms.max(grant.read_ms);
+        self.highest = self.highest.max(grant.highest);
+        if grant.bytes >= LARGE_VALUE_BYTES {
+            self.copied_bytes += grant.bytes;
+            self.copied_bytes -= self.large_values.insert(hash, grant.bytes).unwrap_or(0);
+        }
+        self.has_local_lock |= grant.is_local;
+        self.has_paxos_lock |= !grant.is_local;
+        grant.key
+    }
+
+    /// The highest clock of the versions that were read.
+    pub(in crate::shard::execution::transaction) fn highest(&self) -> Clock {
+        self.highest
+    }
+
+    pub(in crate::shard::execution::transaction) fn is_too_large(&self) -> bool {
+        self.copied_bytes > COPIED_BYTES_MAX
+    }
+
+    /// The last time at which no key has expired. No command may run later.
+    pub(in crate::shard::execution::transaction) fn last_live_ms(&self) -> u64 {
+        self.first_expiry_ms.map_or(u64::MAX, |expiry_ms| expiry_ms - 1)
+    }
+
+    /// Whether there is no instant at which all keys were as they were read.
+    pub(in crate::shard::execution::transaction) fn has_expired_key(&self) -> bool {
+        self.first_expiry_ms.is_some_and(|expiry_ms| expiry_ms <= self.last_read_ms)
+    }
+
+    /// Whether the node has joined a cluster during the attempt. Its cores learn of that one by one.
+    pub(in crate::shard::execution::transaction) fn spans_join(&self, core: &Core) -> bool {
+        if core.cluster.is_standalone() { self.has_paxos_lock } else { self.has_local_lock }
+    }
+}
