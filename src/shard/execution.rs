@@ -266,7 +266,7 @@ impl<D: Disk> Execution<D> {
     pub(super) fn refuse_backlog(&mut self) {
         if !mutated(Mutation::ShutdownRunsBacklog) {
             self.transactions.close();
-            self.tasks.is_closed = true;
+            self.tasks.close();
         }
     }
 
@@ -372,7 +372,7 @@ impl<D: Disk> Execution<D> {
     /// Whether the protocol accepts one more command, in addition to the rounds that are about to begin.
     #[inline(always)]
     fn has_room(&self) -> bool {
-        self.has_room_for(1 + self.tasks.due.len())
+        self.has_room_for(1 + self.tasks.due().len())
     }
 
     #[inline(always)]

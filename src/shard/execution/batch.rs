@@ -247,12 +247,12 @@ impl<'a, D: Disk> Batch<'a, D> {
         let is_folded = self.source.object.is_some_and(|object| object.is_folded());
         self.birth = self.source.object.and_then(|object| object.visible()).map(|shown| shown.made_by());
         self.source.reuse_pages(queues.of(round.hash).tree.take());
-        self.source.never_waits = round.doubt.is_some() || is_folded || round.tasks[0].stops.has_waited;
-        self.source.awaited_patch = round.tasks[0].stops.oldest_patch;
+        round.tasks[0].stops.configure(&mut self.source);
+        self.source.never_waits |= round.is_in_doubt() || is_folded;
         // A thread gets only a command that runs alone, on the stored value.
         let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
-        let is_inseparable = round.doubt.is_some() && (round.tasks.len() > 1 || folds);
-        let slice = core.scripts.slice.take_if(|_| is_inseparable);
+        let is_inseparable = round.is_in_doubt() && (round.tasks.len() > 1 || folds);
+        let slice = if is_inseparable { core.scripts.slice.take() } else { None };
         core.collections.needs_transaction = false;
         let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
         let may_detach = core.scripts.slice.is_some();
@@ -280,7 +280,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             }
         };
         if count < round.tasks.len() {
-            assert!(round.doubt.is_none(), "tasks in doubt stay together");
+            assert!(!round.is_in_doubt(), "tasks in doubt stay together");
             queues.put_back(round.hash, round.tasks.split_off(count));
         }
         Ok(())
@@ -332,8 +332,12 @@ impl<'a, D: Disk> Batch<'a, D> {
         let began_ns = core.timing_started_ns();
         let mut event_bytes = 0;
         let mut is_overdrawn = false;
-        for (at, task) in round.tasks.iter_mut().enumerate().filter(|_| !round.has_applied) {
-            let may_end = at > 0 && round.doubt.is_none();
+        let is_in_doubt = round.is_in_doubt();
+        if round.settlement.has_applied() {
+            return Ok(round.tasks.len());
+        }
+        for (at, task) in round.tasks.iter_mut().enumerate() {
+            let may_end = at > 0 && !is_in_doubt;
             let has_many_events = event_bytes > core.collections.events.bytes_max;
             if may_end && (has_many_events || is_overdrawn || self.ends_before(core, task, began_ns, own_writes)) {
                 return Ok(at);
@@ -345,7 +349,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             if let (TaskKind::Run(_), Some(to)) = (task.kind, task.command().map(|command| command.to))
                 && !core.reservations.try_reserve(to, task.reply.len(), REPLY_COPIES)
             {
-                if at == 0 && round.doubt.is_none() && !task.is_long && matches!(self.change, Change::None) {
+                if at == 0 && !is_in_doubt && !task.is_long && matches!(self.change, Change::None) {
                     // The next run replaces this reply, and does not count the command again.
                     task.reply = failures::reply(Failure::Busy).into();
                     return Ok(0);
@@ -390,7 +394,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             TaskKind::Resolve(conflict) => {
                 let exists = self.edit(core.now.unix_ms, |draft| matches!(draft.metadata(), Ok(Some(_))));
                 let object = self.source.object.expect("only replicas report conflicts");
-                if !conflict.is_lost(&object, self.birth.filter(|_| exists)) {
+                if !conflict.is_lost(&object, if exists { self.birth } else { None }) {
                     return Ok(());
                 }
                 self.birth = None;
@@ -434,7 +438,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Runs a client's command, and keeps its reply.
     fn run_command(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
         if let Some(mut command) = task.finished.take() {
-            self.source.resume(command.key.tree.take());
+            self.source.resume(command.take_tree());
             self.finished = Some(command);
         } else if task.is_long && core.scripts.slice.is_some() {
             return Err(NotLoaded);

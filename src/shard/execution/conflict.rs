@@ -10,12 +10,16 @@ use crate::bugs;
 /// A blind write that a replica stored beside versions which it did not cover.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Conflict {
-    pub(super) own: OwnWrite,
+    own: OwnWrite,
     /// The newest of those versions. It may be a Paxos write that the replica has only promised to accept (rule S25).
-    pub(super) newest: Dot,
+    newest: Dot,
 }
 
 impl Conflict {
+    pub(super) fn new(own: OwnWrite, newest: Dot) -> Self {
+        Self { own, newest }
+    }
+
     /// Whether the write must be made again, given the birth of the key's value. That value may be older than the
     /// write. If there is none, a command may have deleted the write while an older value hid it. After a mere promise
     /// the context says so. A write that a round has read as the key's value is not made twice.

@@ -80,7 +80,8 @@ impl Folded {
         Receipts::of_stored(stored, object.highest()).append_to(&mut value);
         let dot = object.latest().expect("the object has a deferred write");
         // A fold changes the value, so no delete that has not seen the deferred writes may drop it as a copy (rule S17).
-        let birth = base.filter(|_| !stored.is_some_and(value::is_hidden)).map_or(first, |base| base.made_by());
+        let birth =
+            if stored.is_some_and(value::is_hidden) { first } else { base.map_or(first, |base| base.made_by()) };
         let value_dot = Some(Dot::of_change(birth.clock, dot.clock.unix_ms()));
         Self { version: Some(SiblingRef { expires_at_ms, value_dot, ..SiblingRef::tombstone(dot) }), value }
     }

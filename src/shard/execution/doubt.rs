@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_object::Fullness;
 use annulus_object::value::{Outcome, Receipt, Receipts};
 
@@ -13,9 +14,23 @@ use super::proposer_ids::WriteId;
 use super::request::ReplyBytes;
 use super::task::Task;
 use crate::node::shared::event_queue::Events;
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
 
 /// After this time a missing receipt proves nothing: the key may have been purged.
 const CONCLUSIVE_US: u64 = 8_000_000;
+
+/// The write of a round, as far as it matters after a doubt.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum Sent {
+    /// No write, or one of the unchanged value.
+    #[default]
+    NoChange,
+    /// A collection with this receipt, at this time.
+    Collection(Receipt, u64),
+    Deferred,
+    Other,
+}
 
 /// A write that ended in doubt, with the replies of its tasks.
 #[derive(Debug)]
@@ -30,25 +45,14 @@ pub(super) struct Doubt {
     attempts: Vec<Attempt>,
     /// When the first of them was sent.
     sent_us: u64,
-    pub(super) write_id: Option<WriteId>,
+    write_id: Option<WriteId>,
     /// The least fullness at which they ran. A read may have shown their writes, so a new attempt admits them again.
-    pub(super) fullness: Option<Fullness>,
+    fullness: Option<Fullness>,
 }
 
 impl Doubt {
-    pub(super) fn new(sent_us: u64, fullness: Option<Fullness>) -> Self {
-        Self { attempts: Vec::new(), sent_us, write_id: None, fullness }
-    }
-
-    pub(super) fn add(&mut self, receipt: Receipt, tasks: &VecDeque<Task>) {
-        self.attempts.push(Attempt {
-            receipt,
-            replies: tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect(),
-        });
-    }
-
     /// Decides by the key's receipts. If a write was applied, the tasks get its replies.
-    pub(super) fn settle(&self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> Outcome {
+    fn settle(&self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> Outcome {
         let with = |outcome| self.attempts.iter().find(|attempt| receipts.outcome(&attempt.receipt) == outcome);
         let mut applied = with(Outcome::Applied);
         if mutated(Mutation::RetryIgnoresReceipt) {
@@ -67,5 +71,91 @@ impl Doubt {
         }
         let is_late = now_us - self.sent_us > CONCLUSIVE_US;
         if is_late || with(Outcome::Unknown).is_some() { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+}
+
+/// What a round knows about the writes of its tasks, in case they end in doubt.
+#[derive(Debug, Default)]
+pub(super) struct Settlement {
+    /// The earlier writes that have ended in doubt.
+    doubt: Option<Box<Doubt>>,
+    /// One of them has taken effect, so the tasks do not run again.
+    has_applied: bool,
+    sent: Sent,
+    /// The fullness at which the tasks have run, if they have.
+    fullness: Option<Fullness>,
+    /// The identity of their additions to a hash or a set with versions.
+    write_id: Option<WriteId>,
+}
+
+impl Settlement {
+    pub(super) fn of(doubt: Doubt) -> Self {
+        Self { doubt: Some(Box::new(doubt)), ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+
+    #[inline]
+    pub(super) fn has_applied(&self) -> bool {
+        self.has_applied
+    }
+
+    #[inline]
+    pub(super) fn sent(&self) -> Sent {
+        self.sent
+    }
+
+    #[inline]
+    pub(super) fn on_sent(&mut self, sent: Sent) {
+        self.sent = sent;
+    }
+
+    /// Returns whether the key's receipts tell the outcome of the earlier writes.
+    pub(super) fn try_settle(&mut self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> bool {
+        let outcome = self.doubt.as_ref().expect("a write is in doubt").settle(receipts, tasks, now_us);
+        self.has_applied = outcome == Outcome::Applied;
+        outcome != Outcome::Unknown
+    }
+
+    /// Returns the fullness at which the tasks run, given that of their quorum.
+    #[inline]
+    pub(super) fn run_at(&mut self, fullness: Option<Fullness>) -> Option<Fullness> {
+        self.fullness = match &self.doubt {
+            Some(doubt) if !mutated(Mutation::RefusedAfterDoubt) => fullness.min(doubt.fullness),
+            _ => fullness,
+        };
+        self.fullness
+    }
+
+    /// The identity of the write: that of an earlier attempt, or else a new one.
+    pub(super) fn identify(&mut self, new: impl FnOnce() -> WriteId) -> WriteId {
+        *self.write_id.insert(self.doubt.as_ref().and_then(|doubt| doubt.write_id).unwrap_or_else(new))
+    }
+
+    pub(super) fn is_identified(&self) -> bool {
+        self.write_id.is_some()
+    }
+
+    /// The earlier writes, for a round that has sent none itself.
+    pub(super) fn into_doubt(self) -> Option<Doubt> {
+        self.doubt.map(|doubt| *doubt)
+    }
+
+    /// The writes in doubt after the round has failed.
+    pub(super) fn after_failure(self, core: &mut Core, failure: Failure, tasks: &VecDeque<Task>) -> Doubt {
+        let sent_us = if let Sent::Collection(_, sent_us) = self.sent { sent_us } else { core.now_us() };
+        let first = || Doubt { attempts: Vec::new(), sent_us, write_id: None, fullness: self.fullness };
+        let mut doubt = self.doubt.map_or_else(first, |doubt| *doubt);
+        doubt.write_id = doubt.write_id.or(self.write_id);
+        if let (Sent::Collection(receipt, _), Failure::InDoubt) = (self.sent, failure) {
+            core.counts.add(Metric::WritesRechecked, 1);
+            let replies = tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect();
+            doubt.attempts.push(Attempt { receipt, replies });
+            doubt.fullness = doubt.fullness.min(self.fullness);
+        }
+        doubt
     }
 }

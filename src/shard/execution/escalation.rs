@@ -60,7 +60,7 @@ pub(in crate::shard) struct Escalated {
 /// The core of the first key's hash tag, or else of its text before the first colon (rule TX14).
 pub(in crate::shard) fn coordinator_of(core: &Core, transaction: &Transaction) -> u16 {
     let Some((_, key)) = transaction.keys.first().map(|name| Database::split(name)) else { return core.number };
-    let colon = key.iter().position(|byte| *byte == b':').filter(|_| slot::hash_tag(key) == key);
+    let colon = if slot::hash_tag(key) == key { key.iter().position(|byte| *byte == b':') } else { None };
     core.map.core_of(slot::partition(slot::of_key(&key[..colon.unwrap_or(key.len())]), core.map.partitions()))
 }
 
@@ -88,7 +88,8 @@ fn transaction_of(core: &mut Core, command: &Parked) -> Result<Transaction, Vec<
     let name = command.key_hash().map(|_| command.target().key.bytes);
     let database = name.map_or(command.database, |name| Database::split(name).0);
     let mut statement = |row: &'static Row, args: Args<'_>| {
-        let script = row.command().filter(|_| row.route == Route::Script).map(|eval| core.scripts.find(eval, args));
+        let script =
+            if row.route == Route::Script { row.command().map(|eval| core.scripts.find(eval, args)) } else { None };
         script.transpose().map(|script| Statement { row, database, args: OwnedArgs::of(args), script })
     };
     let mut args = command.arguments();
@@ -127,7 +128,7 @@ impl<D: Disk> Execution<D> {
 
     /// Ends a released batch, and escalates its first task.
     pub(super) fn escalate(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round) {
-        if round.doubt.is_some() || !matches!(round.tasks[0].kind, TaskKind::Run(_)) {
+        if round.is_in_doubt() || !matches!(round.tasks[0].kind, TaskKind::Run(_)) {
             // An earlier run may have taken effect.
             return self.give_up_in_doubt(core, answers, &round);
         }

@@ -40,14 +40,14 @@ impl<D: Disk> Execution<D> {
             }
         }
         self.continue_purge(core);
-        !self.observers.purge.delays_reply(core, self.tasks.purges)
+        !self.observers.purge.delays_reply(core, self.tasks.purges())
     }
 
     /// Begins the next purges.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
         while !self.observers.purge.is_idle()
-            && self.tasks.purges < PURGES_MAX
+            && self.tasks.purges() < PURGES_MAX
             && let Some(key) = self.observers.purge.next_key(core)
         {
             self.tasks.propose_task(core, key.borrow(), TaskKind::Purge, None);

@@ -87,7 +87,7 @@ impl<D: Disk> Execution<D> {
             return;
         }
         let folds = &mut self.observers.folds;
-        let room = IN_FLIGHT_MAX.saturating_sub(self.tasks.purges + folds.reads);
+        let room = IN_FLIGHT_MAX.saturating_sub(self.tasks.purges() + folds.reads);
         let due = folds.noted.extract_if(.., |_, (partition, _)| core.cluster.has_acceptors(*partition));
         let due: Vec<_> = due.take(room).collect();
         for (hash, (partition, name)) in &due {

@@ -8,6 +8,7 @@ use super::request::Parked;
 use crate::commands::call::{self, CollectionState, NotLoaded, ReplyWriter, Scope};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::Change;
+use crate::commands::paged::OpenTree;
 use crate::node::Node;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::{Core, new_interpreter};
@@ -15,9 +16,9 @@ use crate::shard::core::{Core, new_interpreter};
 /// A command that would hold its core for too long. It does no I/O.
 pub(super) struct LongCommand {
     pub(super) command: Parked,
-    pub(super) key: DetachedKey,
+    key: DetachedKey,
     /// The script without a key, which its transaction may have flushed by now.
-    pub(super) script: Option<Arc<Script>>,
+    script: Option<Arc<Script>>,
     node: Arc<Node>,
     now_ms: u64,
     began_ns: u64,
@@ -54,6 +55,18 @@ impl LongCommand {
             reply: Vec::new(),
             result: None,
         })
+    }
+
+    /// A script without a key.
+    pub(super) fn of_script(core: &mut Core, command: Parked) -> Box<Self> {
+        let mut long = Self::new(core, command, DetachedKey::default(), 0);
+        long.script = long.command.with(|request| core.scripts.find(request.command(), request.args)).ok();
+        long
+    }
+
+    /// Takes the key's tree, with the edits of the run.
+    pub(super) fn take_tree(&mut self) -> Option<Box<OpenTree>> {
+        self.key.tree.take()
     }
 
     pub(super) fn run(&mut self) {

@@ -157,13 +157,11 @@ impl<D: Disk> Execution<D> {
         if queue.waiting.front().is_some_and(|first| first.read_number.is_some()) {
             sort_repeated_reads(queue.waiting.make_contiguous());
         }
-        if queue.has_awaited_memory && queue.waiting.front().is_some_and(|first| first.command().is_some()) {
-            queue.has_awaited_memory = false;
+        if queue.end_memory_wait() {
             core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().options.client));
         }
         let queue = self.tasks.get(hash);
-        let first =
-            queue.waiting.front().filter(|first| matches!(first.kind, TaskKind::Run(_)) && queue.in_doubt.is_none());
+        let first = queue.next_task().filter(|first| matches!(first.kind, TaskKind::Run(_)));
         let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
         let mode = if core.cluster.is_standalone() { CommitMode::Local } else { first.least_mode };
         let combines =
@@ -185,8 +183,7 @@ impl<D: Disk> Execution<D> {
             self.await_memory(core, MemoryWaiter::Task(hash, to), client, place, bytes);
         }
         let queue = self.tasks.of(hash);
-        queue.tries = 0;
-        queue.has_awaited_memory = true;
+        queue.await_memory();
         if let Some(open) = queue.tree.take() {
             self.trees.cache.put_trimmed(hash, open);
         }

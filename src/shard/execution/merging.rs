@@ -55,11 +55,10 @@ pub(super) fn add_versions(
         }
         return;
     };
-    let id = round.doubt.as_ref().and_then(|doubt| doubt.write_id).unwrap_or_else(|| WriteId {
+    let id = round.settlement.identify(|| WriteId {
         tag: map.new_tag(now_ms, random_id(core)),
         proposer: proposer_ids.get_or_insert(round.hash, || random_id(core)),
     });
-    round.write_id = Some(id);
     let default_expiry_ms = round.target().policy.default_expiry_ms(core.now.unix_ms);
     let expires_at_ms = key_expiry_ms(stored, *expires_at_ms);
     map.commit(&Update::new(new, edits, id.tag, now_ms).expiring(expires_at_ms, default_expiry_ms), id.proposer);

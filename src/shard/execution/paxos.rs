@@ -37,8 +37,8 @@ use annulus_cluster::placement::route::Routes;
 use annulus_cluster::transaction::decision::Outcome;
 use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
-use annulus_object::value::{self, Receipt};
-use annulus_object::{Context, Dot, Fullness, Write};
+use annulus_object::value::{self};
+use annulus_object::{Context, Dot, Write};
 
 use self::lone_write::Attempt;
 pub(super) use self::lone_write::LoneWrite;
@@ -48,19 +48,18 @@ use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_op
 use super::batch::{Batch, Missing};
 use super::conflict::Conflict;
 use super::deferred::has_versions;
-use super::doubt::Doubt;
+use super::doubt::{Sent, Settlement};
 use super::engine_key::EngineKey;
 use super::object::ReadObject;
 use super::operations::WriteFacts;
 use super::own_writes::{OwnWrite, Written, misses_own_write};
 use super::owned_key::OwnedKey;
-use super::proposer_ids::WriteId;
 use super::protocol_requests::{get_request, read_quorum};
 use super::receipts::receipts_of;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::suspects::may_read_sloppily;
 use super::task::{CommitMode, Origin, Task, TaskKind, take_batch};
-use super::task_queues::{BatchState, TaskQueues};
+use super::task_queues::{BatchState, TRIES_MAX, TaskQueues};
 use super::transaction::CleanupWaiter;
 use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
@@ -74,8 +73,6 @@ use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 use crate::shard::jobs::Sender;
 
-/// Maximum number of rounds that the first command of a key attempts.
-const TRIES_MAX: u8 = 64;
 /// Maximum number of keys whose acceptor state is prefetched before their rounds begin.
 const PREFETCHED_MAX: usize = 256;
 /// The timeout of one attempt while no majority is reachable. Commands that need no majority run between attempts.
@@ -95,17 +92,9 @@ pub(super) struct Round {
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
-    /// Earlier writes of its tasks that ended in doubt.
-    pub(super) doubt: Option<Box<Doubt>>,
-    /// One of those writes has taken effect, so the tasks do not run again.
-    pub(super) has_applied: bool,
-    sent: Sent,
-    /// The fullness at which its tasks have run, if they have.
-    fullness: Option<Fullness>,
-    /// The identity of its additions to a hash or a set with versions.
-    pub(super) write_id: Option<WriteId>,
+    pub(super) settlement: Settlement,
     /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
-    pub(super) checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
+    checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
     pub(super) has_fetched_segments: bool,
     /// The reply of its only task.
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
@@ -114,7 +103,7 @@ pub(super) struct Round {
     /// The outcome of the intent that its prepare has found.
     pub(super) intent: Option<Outcome>,
     /// The context that it has read, if its write leaves some of those siblings.
-    pub(super) spared: Option<Box<Context>>,
+    spared: Option<Box<Context>>,
 }
 
 /// The result of a batch, with a tree as its encoded root.
@@ -126,17 +115,6 @@ pub(super) struct WriteSet {
     pub(super) tree_map: Option<Vec<u8>>,
 }
 
-/// The write of a round, as far as it matters after a doubt.
-#[derive(Debug, Clone, Copy)]
-enum Sent {
-    /// No write, or one of the unchanged value.
-    NoChange,
-    /// A collection with this receipt, at this time.
-    Collection(Receipt, u64),
-    Deferred,
-    Other,
-}
-
 impl Round {
     pub(super) fn new(hash: u128, tasks: VecDeque<Task>, mode: CommitMode) -> Self {
         Self {
@@ -145,13 +123,9 @@ impl Round {
             mode,
             prepare: None,
             is_conditional: false,
-            has_applied: false,
             own: None,
             tells_old_version: false,
-            doubt: None,
-            sent: Sent::NoChange,
-            fullness: None,
-            write_id: None,
+            settlement: Settlement::default(),
             checkpoint: None,
             has_fetched_segments: false,
             long_reply: None,
@@ -166,6 +140,22 @@ impl Round {
         self.tasks[0].target()
     }
 
+    /// Whether an earlier write of its tasks has ended in doubt.
+    #[inline]
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.settlement.is_in_doubt()
+    }
+
+    /// Whether a replica has stored its write beside a version that the round has not left there on purpose.
+    pub(super) fn has_missed(&self, sibling: Dot) -> bool {
+        self.spared.as_ref().is_none_or(|read| !read.covers(sibling))
+    }
+
+    /// Takes the checkpoint that follows its write, which has this dot. Returns it with the birth of its root.
+    pub(super) fn take_checkpoint(&mut self, dot: Dot) -> Option<(PendingCheckpoint, Dot)> {
+        self.checkpoint.take().map(|boxed| (boxed.0, boxed.1.unwrap_or(dot)))
+    }
+
     /// Whether its write replaces an intent whose image is checkpointed next, and so has to be stable (rule P1).
     pub(super) fn precedes_checkpoint(&self, object: &ReadObject<'_>) -> bool {
         self.intent.is_some() && object.shown().and_then(|shown| shown.value).is_some_and(value::is_stable)
@@ -174,7 +164,8 @@ impl Round {
     /// Whether another round can settle its write after a doubt.
     fn can_settle(&self) -> bool {
         let is_on_collection = || self.mode == CommitMode::Paxos && self.tasks.iter().any(|task| task.is_on_collection);
-        matches!(self.sent, Sent::Collection(..)) || matches!(self.sent, Sent::NoChange) && is_on_collection()
+        matches!(self.settlement.sent(), Sent::Collection(..))
+            || matches!(self.settlement.sent(), Sent::NoChange) && is_on_collection()
     }
 }
 
@@ -265,14 +256,14 @@ impl<D: Disk> Execution<D> {
 
     /// Begins the batches that are due, up to the in-flight limit.
     pub(super) fn begin_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        if self.tasks.due.len() > 1 && self.has_room_for(1) {
-            self.replication.prefetch_promises(self.tasks.due.iter().copied().take(PREFETCHED_MAX));
+        if self.tasks.due().len() > 1 && self.has_room_for(1) {
+            self.replication.prefetch_promises(self.tasks.due().take(PREFETCHED_MAX));
         }
-        while !self.tasks.due.is_empty() && self.has_room_for(1) {
-            let hash = self.tasks.due.pop_front().expect("a key is due");
+        while self.tasks.due().len() > 0 && self.has_room_for(1) {
+            let hash = self.tasks.next_due().expect("a key is due");
             self.begin_batch(core, answers, hash);
         }
-        if !self.tasks.due.is_empty() && !self.transactions.is_idle() {
+        if self.tasks.due().len() > 0 && !self.transactions.is_idle() {
             self.begin_urgent_batches(core, answers);
         }
     }
@@ -280,14 +271,14 @@ impl<D: Disk> Execution<D> {
     #[cold]
     fn begin_urgent_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
         let mut others = VecDeque::new();
-        while let Some(hash) = self.tasks.due.pop_front() {
+        while let Some(hash) = self.tasks.next_due() {
             if self.transactions.is_urgent(hash) && self.replication.has_room() {
                 self.begin_batch(core, answers, hash)
             } else {
                 others.push_back(hash)
             }
         }
-        self.tasks.due = others;
+        self.tasks.keep_due(others);
     }
 
     /// Chooses the mode of a key's next batch, and loads the key.
@@ -296,19 +287,15 @@ impl<D: Disk> Execution<D> {
         if attempt == Attempt::Sent || !self.reserve_for_batch(core, hash) {
             return;
         }
-        let is_closed = self.tasks.is_closed && !core.cluster.is_standalone();
+        let is_closed = self.tasks.is_closed() && !core.cluster.is_standalone();
         let queue = self.tasks.of(hash);
         queue.enter(BatchState::Loading);
-        if core.cluster.is_standalone() && queue.in_doubt.is_none() && queue.waiting[0].is_local {
+        if core.cluster.is_standalone() && queue.next_task().is_some_and(|next| next.is_local) {
             return self.run_local_tasks(core, answers, hash, None);
         }
-        if queue.tries == 0 {
-            queue.reset_deadline(core);
-        }
-        queue.tries = queue.tries.saturating_add(1);
-        let deadline_us = queue.deadline_us;
-        if let Some((tasks, doubt)) = queue.in_doubt.take().map(|boxed| *boxed) {
-            let round = Round { doubt: Some(Box::new(doubt)), ..Round::new(hash, tasks, CommitMode::Paxos) };
+        let deadline_us = queue.begin_attempt(core);
+        if let Some((tasks, doubt)) = queue.take_in_doubt() {
+            let round = Round { settlement: Settlement::of(doubt), ..Round::new(hash, tasks, CommitMode::Paxos) };
             return self.read_round(core, round, deadline_us);
         }
         let first = &queue.waiting[0];
@@ -343,7 +330,7 @@ impl<D: Disk> Execution<D> {
             _ => core.now_us() + core.timeout_us(),
         };
         let mut tasks = take_batch(&mut queue.waiting, mode);
-        if mode == CommitMode::Paxos && has_majority && queue.tries == 1 && attempt == Attempt::NotMade {
+        if mode == CommitMode::Paxos && has_majority && queue.is_first_attempt() && attempt == Attempt::NotMade {
             let Err(unsent) = self.try_on_own_copy(core, answers, hash, tasks) else { return };
             tasks = unsent;
         }
@@ -402,7 +389,7 @@ impl<D: Disk> Execution<D> {
         let misses_last = own.is_some_and(|own| misses_own_write(core, &object, reach, own));
         if misses_last || self.misses_cart_write(core, round.target(), &object, reach) {
             self.release(core, &round);
-            if round.doubt.is_some() {
+            if round.is_in_doubt() {
                 return self.give_up_in_doubt(core, answers, &round);
             }
             self.tasks.put_back(hash, round.tasks.split_off(1));
@@ -413,14 +400,12 @@ impl<D: Disk> Execution<D> {
             let waiting = &mut self.tasks.of(hash).waiting;
             round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
         }
-        if let Some(doubt) = &round.doubt {
-            let outcome =
-                doubt.settle(&receipts_of(self.engine(), core, partition, &object), &mut round.tasks, core.now_us());
-            if outcome == value::Outcome::Unknown {
+        if round.is_in_doubt() {
+            let receipts = receipts_of(self.engine(), core, partition, &object);
+            if !round.settlement.try_settle(&receipts, &mut round.tasks, core.now_us()) {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);
             }
-            round.has_applied = outcome == value::Outcome::Applied;
         }
         match round.tasks[0].kind {
             TaskKind::Lock(_) => return self.grant_lock(core, answers, round, Some((object, reach)), None),
@@ -490,13 +475,8 @@ impl<D: Disk> Execution<D> {
         if let Some(preparation) = &round.tasks[0].preparation {
             batch.source.watched_version = preparation.watched_version(&object).map(Box::new);
         }
-        batch.fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
-        if let Some(doubt) = round.doubt.as_ref()
-            && !mutated(Mutation::RefusedAfterDoubt)
-        {
-            batch.fullness = batch.fullness.min(doubt.fullness);
-        }
-        round.fullness = batch.fullness;
+        let fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
+        batch.fullness = round.settlement.run_at(fullness);
         batch.source.is_copy =
             matches!(round.tasks[0].kind, TaskKind::Checkpoint | TaskKind::ExpireFields) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
@@ -536,7 +516,7 @@ impl<D: Disk> Execution<D> {
         if round.is_fence {
             round.tasks[0].confirm();
         }
-        if round.tells_old_version && self.tasks.may_repeat_watch(core, round.hash) {
+        if round.tells_old_version && self.tasks.of(round.hash).may_repeat_watch(core) {
             return self.tasks.retry(round.hash, round.tasks);
         }
         for task in &mut round.tasks {
@@ -593,25 +573,13 @@ impl TaskQueues {
             self.push(Task::internal(target, TaskKind::Purge));
         }
     }
-
-    fn may_retry(&mut self, core: &Core, hash: u128) -> bool {
-        let queue = self.of(hash);
-        queue.tries < TRIES_MAX && core.now_us() < queue.deadline_us
-    }
-
-    /// Two nodes that both repeat a WATCH can keep each other's write uncommitted (rule S18). So the repetitions end well
-    /// before the deadline; the version is then outdated, and fails its transaction.
-    fn may_repeat_watch(&mut self, core: &Core, hash: u128) -> bool {
-        let has_time = core.now_us() + core.timeout_us() / 2 < self.of(hash).deadline_us;
-        (has_time || mutated(Mutation::WatchRepeatsUntilDeadline)) && self.may_retry(core, hash)
-    }
 }
 
 impl Trees {
     /// Starts the checkpoint of a round's root, whose write has this dot.
     fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
-        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
-            self.begin_checkpoint(core, &round.target().key, checkpoint, (dot, birth.unwrap_or(dot)));
+        if let Some((checkpoint, birth)) = round.take_checkpoint(dot) {
+            self.begin_checkpoint(core, &round.target().key, checkpoint, (dot, birth));
         }
     }
 }

@@ -174,7 +174,7 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
         began_us: u64,
     ) -> Option<Round> {
-        let may_repair = is_cart(core, round.target().policy) && round.doubt.is_none();
+        let may_repair = is_cart(core, round.target().policy) && !round.is_in_doubt();
         if !may_repair || !self.repair_cart(core, round.target(), object, reach, began_us, round.tasks[0].repairs) {
             return Some(round);
         }

@@ -240,7 +240,8 @@ impl<D: Disk> Execution<D> {
     #[cold]
     fn commit_events(&mut self, core: &mut Core, request: &Request<'_>, after: Option<Commit>) {
         self.step_removals(core, request.key.as_ref());
-        core.notifier.commit(after.filter(|_| !is_acknowledged_early(request)), core.collections.events.take());
+        let after = if is_acknowledged_early(request) { None } else { after };
+        core.notifier.commit(after, core.collections.events.take());
     }
 
     #[cold]
@@ -291,7 +292,7 @@ impl<D: Disk> Execution<D> {
         let key = request.the_key();
         let now_ms = core.now.unix_ms;
         let reply_start = out.len();
-        let BatchState::Open(open) = &mut self.tasks.of(key.hash).state else { unreachable!("the batch is open") };
+        let open = self.tasks.of(key.hash).open_batch();
         if request.needs_version()
             || self.local.bytes >= 2 * OPEN_BYTES_MAX
             || matches!(open.change, Change::Set { expires_at_ms, .. } if data::has_expired(expires_at_ms, now_ms))
@@ -350,7 +351,7 @@ impl<D: Disk> Execution<D> {
 
     /// Returns whether the batch has ended. It stays open while the engine's buffers are full.
     fn try_commit(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128, is_urgent: bool) -> bool {
-        let BatchState::Open(open) = &mut self.tasks.of(hash).state else { unreachable!("the batch is open") };
+        let open = self.tasks.of(hash).open_batch();
         let key = open.key.borrow();
         let engine = self.store.engine_mut();
         if !is_urgent && engine.durability() == Durability::Sync && engine.is_last_in_log(&key) {
@@ -367,7 +368,8 @@ impl<D: Disk> Execution<D> {
             Some(Ok(committed)) => committed,
             Some(Err(missing)) => {
                 assert!(matches!(missing, Missing::Room), "the change needs no stored value");
-                open.tree = batch.source.take_tree().filter(|_| batch.change.is_of_tree());
+                let tree = batch.source.take_tree();
+                open.tree = if batch.change.is_of_tree() { tree } else { None };
                 open.change = batch.change;
                 return false;
             }

@@ -2,7 +2,7 @@
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
-use annulus_object::value::tree;
+use annulus_object::value::tree::{self, TreeVersion};
 
 use super::batch::Missing;
 use super::owned_key::OwnedKey;
@@ -11,7 +11,7 @@ use super::readings::Reading;
 use super::request::{ReplyTo, Target};
 use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
-use super::trees::{FetchAccount, Trees};
+use super::trees::{FetchAccount, TreeSource, Trees};
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
@@ -41,6 +41,43 @@ const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be wri
                              which nodes are down or full";
 const TOO_MANY_FETCHES: &str =
     "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
+
+/// How often a task has stopped for its key's tree.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Stops {
+    pub(super) fetches: u16,
+    /// The checkpoints that it has asked for.
+    checkpoints: u8,
+    /// The oldest patch of the redo log when it last asked. It runs once that is trimmed, also if other nodes have filled the
+    /// log again.
+    oldest_patch: Option<TreeVersion>,
+    /// It has waited for a checkpoint, and now runs however long the redo log is.
+    has_waited: bool,
+    discarded_runs: u8,
+    /// The seed of its random elements, so that each run needs the same pages.
+    pub(super) seed: u64,
+}
+
+impl Stops {
+    /// Tells a source whether the task still waits for a shorter redo log.
+    #[inline]
+    pub(super) fn configure<D: Disk>(&self, source: &mut TreeSource<'_, D>) {
+        source.never_waits = self.has_waited;
+        source.awaited_patch = self.oldest_patch;
+    }
+
+    /// Whether a lock may ask for a further checkpoint, because its intent would be too large.
+    pub(super) fn may_shorten_log(&self) -> bool {
+        !self.has_waited && self.checkpoints < CHECKPOINTS_MAX - 1
+    }
+
+    pub(super) fn count_fetch(&mut self, core: &mut Core) {
+        if self.fetches == 0 {
+            self.seed = core.next_random();
+        }
+        self.fetches = self.fetches.saturating_add(1);
+    }
+}
 
 impl<D: Disk> Execution<D> {
     pub(super) fn suspend(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
@@ -101,7 +138,7 @@ impl<D: Disk> Execution<D> {
             self.trees.cache.put(hash, open);
             return self.refuse_first(core, answers, &mut round, &text);
         }
-        let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
+        let together = if round.is_in_doubt() { round.tasks.len() } else { 1 };
         if !is_log_full {
             for task in round.tasks.iter_mut().take(together) {
                 task.stops.count_fetch(core);
@@ -120,10 +157,10 @@ impl<D: Disk> Execution<D> {
                 TaskKind::Checkpoint,
             ));
         }
-        let client = round.tasks[0]
-            .command()
-            .filter(|_| matches!(round.tasks[0].kind, TaskKind::Run(_)) && round.doubt.is_none());
-        let account = FetchAccount::Command(client.map_or(ReplyTo::Nobody, |command| command.to));
+        let account = FetchAccount::Command(match round.tasks[0].command() {
+            Some(command) if matches!(round.tasks[0].kind, TaskKind::Run(_)) && !round.is_in_doubt() => command.to,
+            _ => ReplyTo::Nobody,
+        });
         self.tasks.restart(round);
         if !is_log_full {
             return self.fetch(core, hash, partition, open, account);
@@ -135,7 +172,7 @@ impl<D: Disk> Execution<D> {
 
     /// Ends a batch with an error for its first task. The others wait for the next.
     fn refuse_first(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round, text: &str) {
-        if round.doubt.is_some() {
+        if round.is_in_doubt() {
             return self.give_up_in_doubt(core, answers, round);
         }
         self.tasks.put_back(round.hash, round.tasks.split_off(1));

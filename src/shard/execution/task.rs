@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 
 use annulus_object::Clock;
 use annulus_object::keyspace::Policy;
-use annulus_object::value::tree::{TreeId, TreeVersion};
+use annulus_object::value::tree::TreeId;
 
 use super::conflict::Conflict;
 use super::long_command::LongCommand;
 use super::owned_key::OwnedKey;
 use super::paxos::Preparation;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
+use super::suspension::Stops;
 use super::transaction::{BatchRef, CleanupWaiter};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Access;
 use crate::commands::unit;
 use crate::limits;
 use crate::node::shared::event_queue::Events;
-use crate::shard::core::Core;
 use crate::shard::jobs::Sender;
 
 /// What a task does. Only the first two have a client.
@@ -50,31 +50,6 @@ pub(super) enum Origin {
     Client(Parked),
     /// With the job that waits for the end of the task, if there is one.
     Node(OwnedKey, ClientOptions, Policy, Option<Sender<()>>),
-}
-
-/// How often a task has stopped for its key's tree.
-#[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Stops {
-    pub(super) fetches: u16,
-    /// The checkpoints that it has asked for.
-    pub(super) checkpoints: u8,
-    /// The oldest patch of the redo log when it last asked. It runs once that is trimmed, also if other nodes have filled the
-    /// log again.
-    pub(super) oldest_patch: Option<TreeVersion>,
-    /// It has waited for a checkpoint, and now runs however long the redo log is.
-    pub(super) has_waited: bool,
-    pub(super) discarded_runs: u8,
-    /// The seed of its random elements, so that each run needs the same pages.
-    pub(super) seed: u64,
-}
-
-impl Stops {
-    pub(super) fn count_fetch(&mut self, core: &mut Core) {
-        if self.fetches == 0 {
-            self.seed = core.next_random();
-        }
-        self.fetches = self.fetches.saturating_add(1);
-    }
 }
 
 #[derive(Debug)]
@@ -175,7 +150,7 @@ impl Task {
     pub(super) fn key_hash(&self) -> u128 {
         match &self.origin {
             Origin::Client(command) => command.key_hash().expect("the command has a key"),
-            Origin::Node(key, ..) => key.borrow().hash,
+            Origin::Node(key, ..) => key.hash,
         }
     }
 

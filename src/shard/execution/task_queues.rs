@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::Contention;
 use annulus_object::KeyMap;
 
@@ -25,6 +26,8 @@ use super::task::{Task, TaskKind};
 use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
 
+/// The most rounds that the first task of a key attempts.
+pub(super) const TRIES_MAX: u8 = 64;
 /// So many rounds of a task may extend its deadline.
 const EXTENDED_TRIES_MAX: u8 = 3;
 /// So often a task gets more time because its replicas are slow.
@@ -52,21 +55,21 @@ pub(super) enum BatchState {
 /// The tasks of one key that are in no batch yet.
 #[derive(Debug, Default)]
 pub(super) struct TaskQueue {
-    pub(super) state: BatchState,
+    state: BatchState,
     pub(super) waiting: VecDeque<Task>,
     /// Its first batch has begun. Until then no task has run, or has waited for anything.
-    pub(super) has_begun: bool,
+    has_begun: bool,
     /// The number of rounds that the first task has attempted. It retries until `deadline_us`.
-    pub(super) tries: u8,
-    pub(super) deadline_us: u64,
+    tries: u8,
+    deadline_us: u64,
     extensions: u8,
     /// Its tasks have waited for working memory. A task of the node may have run in between.
-    pub(super) has_awaited_memory: bool,
+    has_awaited_memory: bool,
     pub(super) majority: Majority,
     /// The last notice about the current round.
     pub(super) contention: Option<Contention>,
     /// Tasks whose write ended in doubt. The next round is theirs.
-    pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
+    in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
     /// The key's tree, with the pages that were fetched for the first task.
     pub(super) tree: Option<Box<OpenTree>>,
 }
@@ -89,6 +92,83 @@ impl TaskQueue {
         self.state = next;
     }
 
+    /// The batch that commands may join.
+    pub(super) fn open_batch(&mut self) -> &mut OpenBatch {
+        let BatchState::Open(open) = &mut self.state else { unreachable!("the batch is open") };
+        open
+    }
+
+    /// The first task of the next batch, unless that batch is for the tasks in doubt.
+    #[inline]
+    pub(super) fn next_task(&self) -> Option<&Task> {
+        if self.in_doubt.is_none() { self.waiting.front() } else { None }
+    }
+
+    pub(super) fn keep_in_doubt(&mut self, tasks: VecDeque<Task>, doubt: Doubt) {
+        let earlier = self.in_doubt.replace(Box::new((tasks, doubt)));
+        assert!(earlier.is_none(), "the next round of a key is for its tasks in doubt");
+    }
+
+    #[inline]
+    pub(super) fn take_in_doubt(&mut self) -> Option<(VecDeque<Task>, Doubt)> {
+        self.in_doubt.take().map(|boxed| *boxed)
+    }
+
+    /// Notes that a batch begins, and returns whether it is the first.
+    #[inline]
+    pub(super) fn begin_batch(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_begun, true)
+    }
+
+    /// Counts a round of the first task, and returns its deadline.
+    #[inline]
+    pub(super) fn begin_attempt(&mut self, core: &Core) -> u64 {
+        if self.tries == 0 {
+            self.reset_deadline(core);
+        }
+        self.tries = self.tries.saturating_add(1);
+        self.deadline_us
+    }
+
+    #[inline]
+    pub(super) fn is_first_attempt(&self) -> bool {
+        self.tries == 1
+    }
+
+    /// Counts the write of a command that has needed no batch as its first attempt.
+    #[inline]
+    pub(super) fn begin_lone_commit(&mut self, core: &Core) {
+        self.enter(BatchState::Loading);
+        self.reset_deadline_at(core, core.timed_ns());
+        self.tries = 1;
+        self.enter(BatchState::Committing);
+    }
+
+    pub(super) fn may_retry(&self, core: &Core) -> bool {
+        self.tries < TRIES_MAX && core.now_us() < self.deadline_us
+    }
+
+    /// Two nodes that both repeat a WATCH can keep each other's write uncommitted (rule S18). So the repetitions end well
+    /// before the deadline; the version is then outdated, and fails its transaction.
+    pub(super) fn may_repeat_watch(&self, core: &Core) -> bool {
+        let has_time = core.now_us() + core.timeout_us() / 2 < self.deadline_us;
+        (has_time || mutated(Mutation::WatchRepeatsUntilDeadline)) && self.may_retry(core)
+    }
+
+    /// Notes that its tasks wait for working memory. Their deadline begins anew afterwards.
+    pub(super) fn await_memory(&mut self) {
+        self.tries = 0;
+        self.has_awaited_memory = true;
+    }
+
+    /// Returns whether a command is next, and has waited for working memory.
+    #[inline]
+    pub(super) fn end_memory_wait(&mut self) -> bool {
+        self.has_awaited_memory
+            && self.waiting.front().is_some_and(|first| first.command().is_some())
+            && std::mem::take(&mut self.has_awaited_memory)
+    }
+
     /// Gives the first task its full time, however long this event-loop iteration has taken so far.
     #[inline]
     pub(super) fn reset_deadline(&mut self, core: &Core) {
@@ -97,7 +177,7 @@ impl TaskQueue {
 
     /// The same, if the steady clock has just shown `now_ns`.
     #[inline]
-    pub(super) fn reset_deadline_at(&mut self, core: &Core, now_ns: u64) {
+    fn reset_deadline_at(&mut self, core: &Core, now_ns: u64) {
         self.tries = 0;
         self.extensions = 0;
         self.deadline_us = now_ns / 1000 + core.timeout_us();
@@ -126,13 +206,13 @@ impl TaskQueue {
 pub(super) struct TaskQueues {
     keys: KeyMap<TaskQueue>,
     /// The keys in the state `Due`, in order.
-    pub(super) due: VecDeque<u128>,
+    due: VecDeque<u128>,
     /// Bytes of the commands of all tasks.
     pub(super) bytes: usize,
     /// Purges that have not ended.
-    pub(super) purges: usize,
+    purges: usize,
     /// The shutdown has cut off the clients, so a cluster member begins no further round.
-    pub(super) is_closed: bool,
+    is_closed: bool,
 }
 
 impl TaskQueues {
@@ -144,6 +224,36 @@ impl TaskQueues {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
+    }
+
+    /// The keys whose next batch is due, in order.
+    #[inline]
+    pub(super) fn due(&self) -> impl ExactSizeIterator<Item = u128> {
+        self.due.iter().copied()
+    }
+
+    #[inline]
+    pub(super) fn next_due(&mut self) -> Option<u128> {
+        self.due.pop_front()
+    }
+
+    /// Takes back the due keys whose batches have not begun.
+    pub(super) fn keep_due(&mut self, keys: VecDeque<u128>) {
+        assert!(self.due.is_empty(), "a key that is due must not be dropped");
+        self.due = keys;
+    }
+
+    pub(super) fn purges(&self) -> usize {
+        self.purges
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     pub(super) fn get(&self, hash: u128) -> &TaskQueue {
@@ -190,8 +300,8 @@ impl TaskQueues {
     /// Takes back the tasks of a suspended batch. Their deadline begins anew.
     pub(super) fn restart(&mut self, round: Round) {
         self.of(round.hash).tries = 0;
-        match round.doubt {
-            Some(doubt) => self.of(round.hash).in_doubt = Some(Box::new((round.tasks, *doubt))),
+        match round.settlement.into_doubt() {
+            Some(doubt) => self.of(round.hash).keep_in_doubt(round.tasks, doubt),
             None => self.put_back(round.hash, round.tasks),
         }
     }

@@ -23,7 +23,6 @@ use super::task::CommitMode;
 use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::LongPass;
 use super::{Answers, Execution};
-use crate::commands::detached::DetachedKey;
 use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
@@ -45,9 +44,9 @@ const _: () = assert!(Limits::ACCEPT_WAIT_US > RENEWAL_US + limits::TICK.as_micr
 
 /// A round that waits between its read and its write, and the result of its read.
 pub(super) struct HeldRound {
-    pub(super) round: Round,
-    pub(super) object: Vec<u8>,
-    pub(super) reach: Reach,
+    round: Round,
+    object: Vec<u8>,
+    reach: Reach,
     read_ms: u64,
     renewal_us: u64,
 }
@@ -55,6 +54,11 @@ pub(super) struct HeldRound {
 impl HeldRound {
     pub(super) fn new(core: &Core, round: Round, object: &ReadObject<'_>, reach: Reach) -> Self {
         Self { round, object: object.encoded().to_vec(), reach, read_ms: object.now_ms, renewal_us: core.now_us() }
+    }
+
+    /// The round, and the object that it has read.
+    pub(super) fn into_read(self) -> (Round, Vec<u8>, Reach) {
+        (self.round, self.object, self.reach)
     }
 
     /// Its prepare and its key's hash, if its lease is due for a renewal.
@@ -147,9 +151,7 @@ impl Worker {
             return Reply::Ready;
         }
         self.script_bytes += script.bytes();
-        let mut command = LongCommand::new(core, script, DetachedKey::default(), 0);
-        command.script = command.command.with(|request| core.scripts.find(request.command(), request.args)).ok();
-        self.waiting.push_back(Waiting::Script(command));
+        self.waiting.push_back(Waiting::Script(LongCommand::of_script(core, script)));
         Reply::Later
     }
 
@@ -198,11 +200,11 @@ impl<D: Disk> Execution<D> {
         round: Round,
         object: &ReadObject<'_>,
         reach: Reach,
-        command: Box<LongCommand>,
+        mut command: Box<LongCommand>,
     ) {
         assert_eq!(round.tasks.len(), 1, "a long command shares no batch");
         if self.worker.is_busy || self.worker.reserved.is_some_and(|(hash, _)| hash != round.hash) {
-            self.tasks.of(round.hash).tree = command.key.tree;
+            self.tasks.of(round.hash).tree = command.take_tree();
             self.release(core, &round);
             return self.worker.repeat_when_free(&mut self.tasks, round);
         }

@@ -26,9 +26,10 @@ impl<'a> ReadObject<'a> {
     /// spared siblings, so a later merge may leave only this write.
     pub(in crate::shard::execution) fn rewrite_keeping_siblings(&self) -> (Write<'a>, Option<Context>) {
         let write = self.latest().map_or(NO_VALUE, |_| self.rewrite_with_birth());
-        let Some(shown) = self.shown.filter(|_| self.has_rivals() && !self.is_folded()) else {
+        let Some(shown) = self.shown else { return (write, None) };
+        if !self.has_rivals() || self.is_folded() {
             return (write, None);
-        };
+        }
         // An older value must not outlast a SET that expires (rule S16).
         if self.hidden_paxos_value().is_some() && !self.is_persistent() {
             return (write, None);

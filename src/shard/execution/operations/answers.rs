@@ -2,10 +2,9 @@
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
-use annulus_cluster::data_plane::event::Put;
 use annulus_engine::Disk;
 use annulus_object::value::transaction::Intent;
-use annulus_object::{Dot, Write, lww};
+use annulus_object::{Dot, lww};
 
 use super::{CartRead, Operation, Purpose, Reader};
 use crate::commands::dynamo::{self};
@@ -13,29 +12,11 @@ use crate::shard::core::Core;
 use crate::shard::execution::conflict::Conflict;
 use crate::shard::execution::deferred::Folded;
 use crate::shard::execution::object::{ReadObject, without_removed};
-use crate::shard::execution::own_writes::{OwnWrite, OwnWrites, Written, misses_own_write};
-use crate::shard::execution::protocol_requests::put_request;
-use crate::shard::execution::request::{QueueId, Request, Target};
+use crate::shard::execution::own_writes::{OwnWrite, Written, misses_own_write};
+use crate::shard::execution::request::{QueueId, Target};
 use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::watches::ReadPoint;
 use crate::shard::execution::{Answers, Execution};
-
-#[inline(always)]
-fn blind_put<'a>(
-    core: &Core,
-    own_writes: &OwnWrites,
-    token: ClientToken,
-    request: &'a Request<'a>,
-    write: Write<'a>,
-) -> Put<'a> {
-    let own = own_writes.last_unflushed(core, request.asker.client, request.the_key().hash);
-    let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
-    Put {
-        own_last: own.map(|own| own.dot),
-        own_is_alone: own.is_some_and(|own| own.has_no_siblings),
-        ..put_request(core, token, request.target(), write)
-    }
-}
 
 impl<D: Disk> Execution<D> {
     /// Handles the protocol's answer to a request.
@@ -212,7 +193,7 @@ impl<D: Disk> Execution<D> {
             }
             Purpose::Round(round) => {
                 let mut round = *round.expect("it was kept");
-                if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
+                if beside.is_some_and(|newest| round.has_missed(newest)) {
                     self.tasks.clean_after(&mut round);
                 }
                 return self.on_committed(core, answers, round, Some(written));
@@ -241,7 +222,7 @@ impl<D: Disk> Execution<D> {
         }
         match beside {
             Some(newest) => {
-                self.tasks.resolve_conflict(blind.command, blind.reply, blind.events, Conflict { own, newest })
+                self.tasks.resolve_conflict(blind.command, blind.reply, blind.events, Conflict::new(own, newest))
             }
             None => {
                 core.notifier.commit(None, blind.events);

@@ -39,7 +39,7 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
     // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
     if round.mode == CommitMode::Paxos {
-        must_clean || round.doubt.is_some() || object.is_folded()
+        must_clean || round.is_in_doubt() || object.is_folded()
     } else {
         must_clean && object.collection_type().is_none() && object.merging_map().is_none() && !object.is_folded()
     }
@@ -166,24 +166,25 @@ impl<D: Disk> Execution<D> {
         }
         let target = round.tasks[0].target();
         let change = &mut write_set.change;
-        if round.has_applied {
+        if round.settlement.has_applied() {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
             if let Change::Set { value: NewValue::Collection(stored), .. } = change {
                 receipts_of(self.engine(), core, target.key.partition, object).append_to(stored);
             }
             return;
         }
-        round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
+        let mut sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.mode == CommitMode::Paxos {
             let receipt = add_receipt(self.engine(), core, target.key.partition, object, change);
-            round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
+            sent = receipt.map_or(sent, |receipt| Sent::Collection(receipt, core.now_us()));
         } else if round.mode == CommitMode::Deferred
             && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
         {
-            round.sent = Sent::Deferred;
+            sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
             *write_set = WriteSet { change: deferred, value_dot: None, tree_map: None };
         }
+        round.settlement.on_sent(sent);
     }
 
     /// Sends a round's write, or ends the round if it needs none.
@@ -211,7 +212,7 @@ impl<D: Disk> Execution<D> {
         let (write, sparing) = match changed {
             Some(write) => (write, None),
             // The write in doubt was one of a collection, so it has replaced none of these values.
-            None if round.doubt.is_some() && object.awaits_merge() && object.has_room_for_copy() => {
+            None if round.is_in_doubt() && object.awaits_merge() && object.has_room_for_copy() => {
                 object.rewrite_keeping_siblings()
             }
             None if must_fence || must_clean(&round, object) => (rewrite(), None),
@@ -235,7 +236,7 @@ impl<D: Disk> Execution<D> {
         };
         assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
         round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
-        let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
+        let replaces = !matches!(round.settlement.sent(), Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let target = round.target();
         let mut context = match sparing {
             _ if !replaces => Context::default(),

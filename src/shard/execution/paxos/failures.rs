@@ -13,10 +13,8 @@ use annulus_object::keyspace::Conflicts;
 use super::{Round, Sent, only_removes};
 use crate::commands::table::Access;
 use crate::commands::unit;
-use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
-use crate::shard::execution::doubt::Doubt;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::transaction::refusal_of;
@@ -29,7 +27,7 @@ fn defers_after_failed_prepare(core: &Core, majority: Majority, round: &Round) -
     let target = round.target();
     let is_deferrable = |task: &Task| task.least_mode == CommitMode::Quorum && matches!(task.kind, TaskKind::Run(_));
     round.mode == CommitMode::Paxos
-        && matches!(round.sent, Sent::NoChange)
+        && matches!(round.settlement.sent(), Sent::NoChange)
         && target.policy.conflicts == Conflicts::Merge
         && core.cluster.serves_cut_off(target.policy)
         && round.tasks.iter().any(is_deferrable)
@@ -47,26 +45,26 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         failure: Failure,
     ) {
-        if failure == Failure::InDoubt && round.write_id.is_some() {
+        if failure == Failure::InDoubt && round.settlement.is_identified() {
             self.proposer_ids.retire(round.hash);
         }
-        if round.doubt.is_some() || failure == Failure::InDoubt && round.can_settle() {
+        if round.is_in_doubt() || failure == Failure::InDoubt && round.can_settle() {
             return self.settle_later(core, answers, round, failure);
         }
         if round.is_conditional && failure != Failure::InDoubt {
             // The copy may be stale, so only a round with a prepare phase may refuse its commands.
             return self.tasks.retry(round.hash, round.tasks);
         }
-        if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
+        if matches!((round.settlement.sent(), failure), (Sent::Deferred, Failure::TooManySiblings)) {
             return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }
         let hash = round.hash;
         let first = &round.tasks[0];
         // Its commands have changed nothing, so they can run again.
         let only_replaces_intent = round.intent.is_some()
-            && matches!(round.sent, Sent::NoChange)
+            && matches!(round.settlement.sent(), Sent::NoChange)
             && !mutated(Mutation::IntentReplacementNotRepeated);
-        let only_follows_sets = matches!(round.sent, Sent::NoChange)
+        let only_follows_sets = matches!(round.settlement.sent(), Sent::NoChange)
             && round.tasks.iter().all(|task| matches!(task.kind, TaskKind::Resolve(_)));
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
             || failure == Failure::InDoubt
@@ -81,7 +79,7 @@ impl<D: Disk> Execution<D> {
         }
         let keeps_paxos = || majority.is_available(core, first.target()) || majority.is_awaited(core, first.target());
         let is_relaxed = || !first.needs_majority() && !keeps_paxos();
-        if round.mode == CommitMode::Paxos && may_pass && (self.tasks.may_retry(core, hash) || is_relaxed()) {
+        if round.mode == CommitMode::Paxos && may_pass && (self.tasks.of(hash).may_retry(core) || is_relaxed()) {
             // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
             let is_delete = only_removes(&round.tasks[0]);
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
@@ -113,9 +111,8 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Schedules a round that settles a write in doubt, if there is time and a majority.
-    fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, failure: Failure) {
-        let sent_us = if let Sent::Collection(_, sent_us) = round.sent { sent_us } else { core.now_us() };
-        if round.doubt.is_none() {
+    fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, round: Round, failure: Failure) {
+        if !round.is_in_doubt() {
             self.tasks.of(round.hash).reset_deadline(core);
         } else if !mutated(Mutation::DoubtEndsAtDeadline) {
             self.tasks.of(round.hash).extend_deadline(core);
@@ -124,20 +121,15 @@ impl<D: Disk> Execution<D> {
         if mutated(Mutation::DeferAfterDoubt) && merges && !has_majority(core, round.target()) {
             return self.tasks.retry(round.hash, round.tasks);
         }
-        let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
+        let is_lost = failure == Failure::TooLarge
+            || failure == Failure::InDoubt && matches!(round.settlement.sent(), Sent::Other);
         // A key that merges is served without a majority, so its next commands must not wait for one.
         let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
-        if is_lost || !self.tasks.may_retry(core, round.hash) || !expects_majority {
+        if is_lost || !self.tasks.of(round.hash).may_retry(core) || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }
-        let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us, round.fullness), |doubt| *doubt);
-        doubt.write_id = doubt.write_id.or(round.write_id);
-        if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
-            core.counts.add(Metric::WritesRechecked, 1);
-            doubt.add(receipt, &round.tasks);
-            doubt.fullness = doubt.fullness.min(round.fullness);
-        }
-        self.tasks.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
+        let doubt = round.settlement.after_failure(core, failure, &round.tasks);
+        self.tasks.of(round.hash).keep_in_doubt(round.tasks, doubt);
         self.tasks.retry(round.hash, VecDeque::new());
     }
 

@@ -36,7 +36,7 @@ use crate::shard::execution::protocol_requests::{put_request, quorum};
 use crate::shard::execution::receipts::add_receipt;
 use crate::shard::execution::request::{ReplyBytes, Request};
 use crate::shard::execution::task::{CommitMode, Task};
-use crate::shard::execution::task_queues::{BatchState, TaskQueue};
+use crate::shard::execution::task_queues::TaskQueue;
 use crate::shard::execution::trees::paging;
 use crate::shard::execution::{Answers, Execution};
 
@@ -64,7 +64,9 @@ impl LoneWrite {
     /// The round that would have sent the same write.
     #[cold]
     pub(in crate::shard::execution) fn into_round(self, hash: u128) -> Round {
-        Round { is_conditional: true, sent: self.sent, ..Round::new(hash, self.tasks, CommitMode::Paxos) }
+        let mut round = Round { is_conditional: true, ..Round::new(hash, self.tasks, CommitMode::Paxos) };
+        round.settlement.on_sent(self.sent);
+        round
     }
 }
 
@@ -132,13 +134,13 @@ impl<D: Disk> Execution<D> {
     pub(super) fn try_alone(&mut self, core: &mut Core, hash: u128) -> Attempt {
         // Blocked, watching and tracking clients see a command through its batch.
         let is_possible = !core.cluster.is_standalone()
-            && !self.tasks.is_closed
+            && !self.tasks.is_closed()
             && !self.observers.has_interest
             && !mutated(Mutation::DeleteWithoutPaxos)
             && !bugs::STALE_COPY_ANSWERS.is_on();
         let queue = self.tasks.of(hash);
-        let has_begun = std::mem::replace(&mut queue.has_begun, true);
-        if !is_possible || has_begun || !is_lone(core, queue) {
+        let is_first = queue.begin_batch();
+        if !is_possible || !is_first || !is_lone(core, queue) {
             return Attempt::NotMade;
         }
         let mut tasks = std::mem::take(&mut queue.waiting);
@@ -148,10 +150,7 @@ impl<D: Disk> Execution<D> {
             queue.waiting = tasks;
             return Attempt::Failed;
         };
-        queue.enter(BatchState::Loading);
-        queue.reset_deadline_at(core, core.timed_ns());
-        queue.tries = 1;
-        queue.enter(BatchState::Committing);
+        queue.begin_lone_commit(core);
         self.operations.get_mut(token).purpose = Purpose::LoneWrite(LoneWrite { tasks, sent });
         Attempt::Sent
     }

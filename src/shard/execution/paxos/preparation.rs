@@ -78,7 +78,7 @@ impl Preparation {
 /// Whether a round's change has to wait for a preparatory write.
 #[inline]
 pub(super) fn needs_preparation(core: &Core, round: &Round, object: &ReadObject<'_>, change: &Change) -> bool {
-    if *change == Change::None || round.mode != CommitMode::Paxos || round.doubt.is_some() || object.is_folded() {
+    if *change == Change::None || round.mode != CommitMode::Paxos || round.is_in_doubt() || object.is_folded() {
         return false;
     }
     extends_purgeable_value(core, &round.tasks[0], object, change)

@@ -66,8 +66,8 @@ pub(super) enum Report {
 /// The session of a frame, and its number in that direction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Header {
-    pub(super) session: u64,
-    pub(super) number: u64,
+    session: u64,
+    number: u64,
 }
 
 impl Header {
@@ -86,14 +86,27 @@ impl Header {
 
 /// One end's counts of the frames of a session.
 pub(super) struct Sequence {
-    pub(super) session: u64,
-    pub(super) sent: u64,
+    session: u64,
+    sent: u64,
     received: u64,
 }
 
 impl Sequence {
     pub(super) fn new(session: u64) -> Self {
         Self { session, sent: 0, received: 0 }
+    }
+
+    /// The sequence that a frame begins, if it is the first of its session.
+    pub(super) fn begun_by(header: Header) -> Option<Self> {
+        (header.number == 0).then(|| Self::new(header.session))
+    }
+
+    pub(super) fn is_session_of(&self, header: Header) -> bool {
+        self.session == header.session
+    }
+
+    pub(super) fn has_sent(&self) -> bool {
+        self.sent > 0
     }
 
     /// Counts a frame. Returns false after a gap.

@@ -63,7 +63,7 @@ impl NoloopWrites {
     pub(super) fn attribute(&mut self, mut report: Report) -> Option<Report> {
         if let Report::Changed { key, cause, .. } = &mut report
             && let Cause::Write(reported) = *cause
-            && let Some(write) = self.writes.get_mut(&key.borrow().hash)
+            && let Some(write) = self.writes.get_mut(&key.hash)
         {
             let Some(dot) = write.dot else {
                 write.waiting.push(report);

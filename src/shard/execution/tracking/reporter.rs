@@ -119,12 +119,13 @@ impl Reporter {
 
     /// Whether a frame begins or continues a session.
     pub(super) fn accept(&mut self, core: &Core, peer: PeerCore, header: Header) -> bool {
-        if header.number == 0 && !core.cluster.is_standalone() {
+        if let Some(sequence) = Sequence::begun_by(header)
+            && !core.cluster.is_standalone()
+        {
             self.end_session(peer);
-            self.sessions
-                .insert(peer, Session { sequence: Sequence::new(header.session), heard_us: 0, partitions: 0..0 });
+            self.sessions.insert(peer, Session { sequence, heard_us: 0, partitions: 0..0 });
         }
-        let Some(session) = self.sessions.get_mut(&peer).filter(|it| it.sequence.session == header.session) else {
+        let Some(session) = self.sessions.get_mut(&peer).filter(|it| it.sequence.is_session_of(header)) else {
             return false;
         };
         session.heard_us = core.now_us();

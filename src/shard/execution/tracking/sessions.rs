@@ -169,12 +169,12 @@ impl Sessions {
 
     /// The frame counts of the session that a frame belongs to, unless that has ended.
     pub(super) fn sequence(&mut self, peer: PeerCore, header: Header) -> Option<&mut Sequence> {
-        Some(&mut self.remote.get_mut(&peer)?.sequence).filter(|sequence| sequence.session == header.session)
+        Some(&mut self.remote.get_mut(&peer)?.sequence).filter(|sequence| sequence.is_session_of(header))
     }
 
     pub(super) fn next_expired(&self, now_us: u64) -> Option<PeerCore> {
-        let expired = self.remote.iter().find(|(_, session)| now_us >= session.lease_from_us + LEASE_US);
-        expired.map(|(peer, _)| *peer).filter(|_| !mutated(Mutation::SilenceIgnored))
+        let (peer, _) = self.remote.iter().find(|(_, session)| now_us >= session.lease_from_us + LEASE_US)?;
+        (!mutated(Mutation::SilenceIgnored)).then_some(*peer)
     }
 
     /// Replaces a session that has failed, and returns whose caches have relied on it. A silent member may still serve
@@ -192,7 +192,7 @@ impl Sessions {
     pub(super) fn send(&mut self, core: &Core, links: &mut Links, prefixes: &PrefixTable<ClientRef>) {
         for (peer, session) in self.remote.iter_mut().filter(|(_, session)| !session.outgoing.is_empty()) {
             let mut requests = std::mem::take(&mut session.outgoing);
-            if session.sequence.sent == 0 {
+            if !session.sequence.has_sent() {
                 let subscriptions = prefixes.iter().map(|(prefix, _)| WatchRequest::Subscribe(prefix.into()));
                 requests.splice(..0, [WatchRequest::Open(own_partitions(core))].into_iter().chain(subscriptions));
             }

@@ -109,7 +109,7 @@ impl Tracker {
     fn watch(&mut self, core: &Core, key: &OwnedKey, version: &ReadVersion) -> Option<TrackedKey> {
         self.last_watch += 1;
         let id = self.last_watch;
-        for replica in self.sessions.majority(core, key.borrow().partition)? {
+        for replica in self.sessions.majority(core, key.partition)? {
             self.sessions.request(replica, WatchRequest::Watch { key: key.clone(), id, version: version.clone() });
         }
         Some(TrackedKey { watch: id, digest: version.digest, lifetime: version.lifetime, readers: SmallVec::new() })
@@ -217,7 +217,7 @@ impl Tracker {
                 }
             }
             Report::Changed { key, watch: None, cause } => {
-                let replicas = self.sessions.majority(core, key.borrow().partition).map_or(1, |trusted| trusted.len());
+                let replicas = self.sessions.majority(core, key.partition).map_or(1, |trusted| trusted.len());
                 self.broadcasts.on_report(key, cause, replicas, core.now_us());
             }
             Report::BulkChange => self.due_flush = self.due_flush.max(Some(FlushScope::BroadcastClients)),
@@ -269,7 +269,7 @@ impl Tracker {
         self.sessions.send(core, links, &self.broadcasts.prefixes);
         let mut sent = BTreeSet::new();
         for (client, key) in std::mem::take(&mut self.invalidations) {
-            if sent.insert((client.id, key.borrow().hash)) {
+            if sent.insert((client.id, key.hash)) {
                 let push = Push::Keys(vec![Database::split(key.borrow().bytes).1.into()]);
                 core.send_notice(client.core, TrackingNotice::Invalidate { client: client.id, push });
             }

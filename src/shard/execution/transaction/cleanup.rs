@@ -107,10 +107,9 @@ impl Cleanups {
 
     /// Keeps the checkpoint of a committed intent with this dot until the intent is replaced.
     pub(super) fn defer_checkpoint(&mut self, round: &mut Round, dot: Dot) {
-        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
+        if let Some((checkpoint, birth)) = round.take_checkpoint(dot) {
             let key = OwnedKey::of(&round.target().key);
-            self.checkpoints
-                .insert(round.hash, DeferredCheckpoint { key, checkpoint, dot, birth: birth.unwrap_or(dot) });
+            self.checkpoints.insert(round.hash, DeferredCheckpoint { key, checkpoint, dot, birth });
         }
     }
 
@@ -189,7 +188,7 @@ impl Transactions {
         let batch = BatchRef { core: core.number, number: self.batches.next_number() };
         self.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
         for key in names.iter().map(|name| owned_key(core, name)) {
-            self.mailbox.send(core.map.core_of(key.borrow().partition), Message::Clean { key, batch });
+            self.mailbox.send(core.map.core_of(key.partition), Message::Clean { key, batch });
         }
     }
 
@@ -232,7 +231,7 @@ impl Transactions {
             if core.cluster.is_standalone() || has_majority(core, task.target()) {
                 tasks.push(task)
             } else {
-                self.on_cleanup_ended(key.borrow().hash, waiter, false)
+                self.on_cleanup_ended(key.hash, waiter, false)
             }
         }
     }

@@ -360,7 +360,7 @@ impl<D: Disk> Execution<D> {
             let kind = if combines { RefusalKind::Other } else { RefusalKind::Limit };
             return self.transactions.split_batch(core, batch, &refusal(kind, NEVER_FITS));
         };
-        let client = first.options.client;
+        let client = first.asker.client;
         drop(batch.memory.close());
         batch.trace(core, "memory");
         batch.phase = Phase::AwaitingMemory;
@@ -392,7 +392,7 @@ impl<D: Disk> Execution<D> {
             }
         }
         for key in requests {
-            let to = core.map.core_of(key.borrow().partition);
+            let to = core.map.core_of(key.partition);
             let clients = Arc::clone(&batch.clients);
             let fails_fast = batch.attempt.fails_fast;
             let memory = batch.memory.clone();

@@ -183,7 +183,7 @@ impl<D: Disk> Execution<D> {
             _ => {
                 let Transactions { cleanups, reads, .. } = &mut self.transactions;
                 self.tasks.push(cleanups.task(core, read.key.borrow(), CleanupWaiter::Read(read.token)));
-                *reads.repeated_keys.entry(read.key.borrow().hash).or_default() += 1;
+                *reads.repeated_keys.entry(read.key.hash).or_default() += 1;
                 reads.repeated.insert(read.token.0, (read, Vec::new()));
             }
         }
@@ -198,7 +198,7 @@ impl<D: Disk> Execution<D> {
     ) {
         let reads = &mut self.transactions.reads;
         let (read, object) = reads.repeated.remove(&token.0).expect("a read awaits its round");
-        let hash = read.key.borrow().hash;
+        let hash = read.key.hash;
         if let Some(count @ 2..) = reads.repeated_keys.remove(&hash) {
             reads.repeated_keys.insert(hash, count - 1);
         }
@@ -243,7 +243,7 @@ impl<D: Disk> Execution<D> {
                 |read: &&mut ParkedRead| read.mode == Some(CommitMode::Paxos) && now_us >= read.renewed_us + RENEWAL_US;
             for read in reads.iter_mut().filter(is_due) {
                 read.renewed_us = now_us;
-                leases.push((read.token, read.key.borrow().hash));
+                leases.push((read.token, read.key.hash));
             }
         }
         for (prepare, hash) in leases {

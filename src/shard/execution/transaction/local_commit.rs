@@ -136,7 +136,7 @@ impl Transactions {
         let mut by_core: BTreeMap<u16, Vec<_>> = BTreeMap::new();
         let share = keys.len().div_ceil(core.map.cores().into());
         for key in keys {
-            let owner = core.map.core_of(key.0.borrow().partition);
+            let owner = core.map.core_of(key.0.partition);
             by_core.entry(owner).or_insert_with(|| Vec::with_capacity(share)).push(key);
         }
         let cores = by_core.len();

@@ -427,14 +427,13 @@ impl<D: Disk> Execution<D> {
         let mut source = TreeSource::new(stored, &mut self.trees, paging(core));
         source.object = object;
         source.generation = self.observers.watches.generation(key.hash);
-        source.never_waits = stops.has_waited;
-        source.awaited_patch = stops.oldest_patch;
+        stops.configure(&mut source);
         let version = self.observers.tracking.on_locked(&mut source, core.node.tracking.clients.get() > 0);
         match Grant::of(&mut source, policy, fullness, now_ms) {
             Ok(mut grant) => {
                 // An intent has the redo log twice.
                 let log_bytes_max = (source.key.engine.value_bytes_max() / 4).max(source.paging.checkpoint_bytes());
-                let may_wait = object.is_some() && !stops.has_waited && stops.checkpoints < 2;
+                let may_wait = object.is_some() && stops.may_shorten_log();
                 if let Some(mut tree) =
                     grant.key.source.tree.take_if(|open| may_wait && open.tree.log_bytes() > log_bytes_max)
                 {

@@ -167,13 +167,14 @@ impl Transactions {
         for (id, inquiry) in &mut self.inquiries.open {
             let Some((asked_us, heard_us)) = &mut inquiry.remote else { continue };
             let is_silent = core.now_us() >= *heard_us + SILENCE_US + 2 * core.round_trip_us;
-            match remote_coordinator(core, *id).filter(|_| !is_silent) {
-                Some(_) if core.now_us() < *asked_us + REPEAT_US => {}
-                Some(peer) => {
-                    *asked_us = core.now_us();
-                    Frame::Inquiry.send(core, answers, peer, *id);
+            match remote_coordinator(core, *id) {
+                Some(peer) if !is_silent => {
+                    if core.now_us() >= *asked_us + REPEAT_US {
+                        *asked_us = core.now_us();
+                        Frame::Inquiry.send(core, answers, peer, *id);
+                    }
                 }
-                None => {
+                _ => {
                     inquiry.remote = None;
                     self.records.request(core, *id, RecordChange::Resolve);
                 }

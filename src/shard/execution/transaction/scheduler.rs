@@ -39,7 +39,7 @@ impl Pending {
     /// The hashes of its client and its declared keys.
     pub(super) fn resources(&self) -> impl Iterator<Item = u128> {
         let client = client_hash(self.transaction.asker.client);
-        std::iter::once(client).chain(self.keys.iter().map(|key| key.borrow().hash))
+        std::iter::once(client).chain(self.keys.iter().map(|key| key.hash))
     }
 
     pub(super) fn trace(&mut self, core: &Core, phase: &'static str) {
@@ -70,8 +70,8 @@ impl Scheduler {
 
     pub(super) fn push(&mut self, core: &Core, transaction: Arc<Transaction>, origin: u16, ticket: u64) {
         // The workspace refuses a transaction beyond the limit, which needs no lock for that.
-        let names = transaction.keys.iter().filter(|_| transaction.keys.len() <= limits::TRANSACTION_KEYS_MAX);
-        let keys = names.map(|name| owned_key(core, name)).collect();
+        let names = if transaction.keys.len() <= limits::TRANSACTION_KEYS_MAX { &transaction.keys[..] } else { &[] };
+        let keys = names.iter().map(|name| owned_key(core, name)).collect();
         let mut pending = Pending { transaction, keys, origin, ticket, timeline: Vec::new() };
         pending.trace(core, "queue");
         self.waiting.push_back(pending);

@@ -185,7 +185,7 @@ impl<D: Disk> Execution<D> {
         if !ranks.is_empty() {
             open.checked = Some((open.tree.root_id(), ranks.start..next_rank));
         }
-        if let BatchState::Locked = self.tasks.of(hash).state {
+        if let Some(BatchState::Locked) = self.tasks.state(hash) {
             return self.transactions.on_tree_fetched(hash, open, None);
         }
         self.tasks.of(hash).tree = Some(open);

@@ -60,7 +60,7 @@ impl<D: Disk> Execution<D> {
     /// Runs the rounds whose fetch has ended, as if their reads had just arrived.
     pub(super) fn resume_held_rounds(&mut self, core: &mut Core, answers: &mut impl Answers) {
         while let Some(hash) = self.trees.resumed_rounds.pop_front() {
-            let HeldRound { round, object, reach, .. } = self.trees.held_rounds.remove(&hash).expect("it was held");
+            let (round, object, reach) = self.trees.held_rounds.remove(&hash).expect("it was held").into_read();
             self.tasks.of(hash).enter(BatchState::Loading);
             let object = without_removed(core, self.engine(), round.target().key.partition, &object);
             let object = ReadObject::new(&object, core.now.unix_ms);

@@ -461,7 +461,7 @@ impl<D: Disk> Execution<D> {
         let value = matches!(decision, Decision::Store).then(|| update.value());
         let write = match (decision, &value) {
             (Decision::Store, Some((value, expires_at_ms))) => {
-                let value_dot = root.birth.filter(|_| !mutated(Mutation::PageWithoutBirth));
+                let value_dot = if mutated(Mutation::PageWithoutBirth) { None } else { root.birth };
                 Write { value_dot, ..Write::value(value, *expires_at_ms) }
             }
             (Decision::Delete, _) => Write::DELETE,

@@ -192,7 +192,7 @@ impl Transactions {
         mut batch: Box<TransactionBatch>,
         mut keys: Vec<(OwnedKey, KeyResult)>,
     ) {
-        batch.attempt.keys = keys.iter().map(|(key, _)| (key.borrow().hash, key.clone())).collect();
+        batch.attempt.keys = keys.iter().map(|(key, _)| (key.hash, key.clone())).collect();
         if mutated(Mutation::ValidationBeforeLastLock) && batch.attempt.passes > 1 {
             let declared = &batch.members[0].transaction.keys;
             for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
@@ -209,7 +209,7 @@ impl Transactions {
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
         let later = take_watched(&batch, &mut keys);
-        let watched = later.iter().flatten().map(|(key, _)| key.borrow().hash).collect();
+        let watched = later.iter().flatten().map(|(key, _)| key.hash).collect();
         batch.phase =
             Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");

@@ -209,8 +209,8 @@ impl<D: Disk> Execution<D> {
             source.encode_root(core, &change, None)
         };
         let (stored, checkpoint) = root.map_or((kept_value, None), |root| (Some(root.stored), root.checkpoint));
-        let original = self.transactions.locks.versioned_original(key.borrow().hash);
-        let original = original.filter(|_| matches!(change, Change::Expiry(_)));
+        let original =
+            if let Change::Expiry(_) = change { self.transactions.locks.versioned_original(key.hash) } else { None };
         StagedKey { key, change, stored, original, checkpoint }
     }
 
@@ -222,7 +222,7 @@ impl<D: Disk> Execution<D> {
 
     fn advance_part(&mut self, core: &Core, mut part: Part) {
         let batch = part.batch;
-        let is_stale = part.keys.iter().any(|staged| self.transactions.locks.is_stale(staged.key.borrow().hash));
+        let is_stale = part.keys.iter().any(|staged| self.transactions.locks.is_stale(staged.key.hash));
         // Two batches that waited for each other's room would deadlock.
         let lacks_room = self.transactions.local.participant.prepared_bytes > PREPARED_BYTES_MAX;
         let progress = if is_stale || lacks_room {
