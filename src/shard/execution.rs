@@ -54,6 +54,7 @@ pub mod scan;
 mod snapshot;
 mod snapshot_inbox;
 pub(crate) mod standalone;
+mod stops;
 mod stored_intents;
 mod suspects;
 mod suspension;
@@ -83,6 +84,7 @@ use super::slab::Slab;
 use crate::commands::draft::Change;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
+use crate::node::telemetry::metrics::Metric;
 use admission::Iterations;
 use answers::FAILED_WRITE;
 use cart_cache::CartCache;
@@ -466,7 +468,7 @@ impl<D: Disk> Execution<D> {
         let awaits_members = core.node.control.is_some() && core.cluster.view.number <= 1;
         self.store.engine_mut().pause_expiry(awaits_members || self.replication.shard().awaits_clocks());
         self.store.tick(core.store_now());
-        self.follow_admission();
+        self.replication.follow_admission(self.store.engine());
         self.local.is_gate_closed = core.cluster.is_standalone() && core.node.transaction_gate.is_closed();
         self.transactions.tick_redo(self.store.engine_mut());
         self.tick_folds(core);
@@ -532,6 +534,17 @@ impl<D: Disk> Execution<D> {
             | engine::Event::ReadOnly
             | engine::Event::Records { .. }
             | engine::Event::Taken { .. } => unreachable!("the store tells of these itself"),
+        }
+    }
+
+    /// Reports the duration of an event-loop iteration to the admission controller.
+    #[inline]
+    pub(super) fn note_iteration(&mut self, core: &Core, took_us: u64) {
+        self.operations.window.on_iteration(took_us);
+        let local = core.counts.get(Metric::ReceivedBytes) + core.counts.get(Metric::MeshReceived);
+        let served = local + self.replication.shard().peer_requests();
+        if let Some(wait_us) = self.iterations.client_wait_us(served, took_us) {
+            self.engine_mut().note_client_iteration(wait_us);
         }
     }
 }

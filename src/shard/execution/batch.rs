@@ -247,7 +247,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         let is_folded = self.source.object.is_some_and(|object| object.is_folded());
         self.birth = self.source.object.and_then(|object| object.visible()).map(|shown| shown.made_by());
         self.source.reuse_pages(queues.of(round.hash).tree.take());
-        round.tasks[0].stops.configure(&mut self.source);
+        self.source.follow(round.tasks[0].stops);
         self.source.never_waits |= round.is_in_doubt() || is_folded;
         // A thread gets only a command that runs alone, on the stored value.
         let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
@@ -293,7 +293,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             return None;
         }
         if let Some(open) = self.source.tree() {
-            if task.stops.fetches % RUNS_PER_LEASE == RUNS_PER_LEASE - 1 && !open.obstacle.missing.is_empty() {
+            if task.stops.fetches() % RUNS_PER_LEASE == RUNS_PER_LEASE - 1 && !open.obstacle.missing.is_empty() {
                 return None;
             }
             let pages = std::mem::take(&mut open.obstacle.missing);
@@ -310,7 +310,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));
         key.new_id = Some(self.source.new_id(core, value_dot));
         key.tree = self.source.take_tree();
-        Some(LongCommand::new(core, task.command()?.clone(), key, task.stops.seed))
+        Some(LongCommand::new(core, task.command()?.clone(), key, task.stops.seed()))
     }
 
     /// Applies the deferred writes that stand beside a root.
@@ -445,8 +445,8 @@ impl<'a, D: Disk> Batch<'a, D> {
         }
         let mut out = std::mem::take(&mut core.collections.reply);
         out.clear();
-        if task.stops.fetches > 0 {
-            core.collections.random = task.stops.seed;
+        if task.stops.fetches() > 0 {
+            core.collections.random = task.stops.seed();
         }
         let result = task.command().expect("the task has a client").with(|request| {
             self.run(core, request, &mut out)?;
@@ -456,7 +456,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             }
             Ok::<_, NotLoaded>(())
         });
-        if task.stops.fetches > 0 {
+        if task.stops.fetches() > 0 {
             core.collections.random = core.next_random();
         }
         task.is_long |= core.collections.needs_thread;

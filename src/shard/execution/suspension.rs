@@ -2,7 +2,7 @@
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
-use annulus_object::value::tree::{self, TreeVersion};
+use annulus_object::value::tree::{self};
 
 use super::batch::Missing;
 use super::owned_key::OwnedKey;
@@ -11,7 +11,7 @@ use super::readings::Reading;
 use super::request::{ReplyTo, Target};
 use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
-use super::trees::{FetchAccount, TreeSource, Trees};
+use super::trees::{FetchAccount, Trees};
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
@@ -26,10 +26,6 @@ const FETCHES_BEFORE_READ_AHEAD: u16 = 12;
 /// The cost of fetching a page, and that of a step of a script in pages. Both are estimates.
 const PAGE_FETCH_NS: u64 = 10_000;
 const PAGES_PER_STEP: usize = 4;
-/// The most checkpoints that one command asks for.
-const CHECKPOINTS_MAX: u8 = 3;
-/// The most runs of a long command that are discarded because its key has changed.
-const DISCARDED_RUNS_MAX: u8 = 3;
 
 const KEEPS_CHANGING: &str =
     "BUSY the key keeps expiring or changing before this long command ends; nothing was changed: shorten the command";
@@ -41,43 +37,6 @@ const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be wri
                              which nodes are down or full";
 const TOO_MANY_FETCHES: &str =
     "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
-
-/// How often a task has stopped for its key's tree.
-#[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Stops {
-    pub(super) fetches: u16,
-    /// The checkpoints that it has asked for.
-    checkpoints: u8,
-    /// The oldest patch of the redo log when it last asked. It runs once that is trimmed, also if other nodes have filled the
-    /// log again.
-    oldest_patch: Option<TreeVersion>,
-    /// It has waited for a checkpoint, and now runs however long the redo log is.
-    has_waited: bool,
-    discarded_runs: u8,
-    /// The seed of its random elements, so that each run needs the same pages.
-    pub(super) seed: u64,
-}
-
-impl Stops {
-    /// Tells a source whether the task still waits for a shorter redo log.
-    #[inline]
-    pub(super) fn configure<D: Disk>(&self, source: &mut TreeSource<'_, D>) {
-        source.never_waits = self.has_waited;
-        source.awaited_patch = self.oldest_patch;
-    }
-
-    /// Whether a lock may ask for a further checkpoint, because its intent would be too large.
-    pub(super) fn may_shorten_log(&self) -> bool {
-        !self.has_waited && self.checkpoints < CHECKPOINTS_MAX - 1
-    }
-
-    pub(super) fn count_fetch(&mut self, core: &mut Core) {
-        if self.fetches == 0 {
-            self.seed = core.next_random();
-        }
-        self.fetches = self.fetches.saturating_add(1);
-    }
-}
 
 impl<D: Disk> Execution<D> {
     pub(super) fn suspend(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
@@ -148,10 +107,9 @@ impl<D: Disk> Execution<D> {
         let mut checkpoint = None;
         let partition = first.target().key.partition;
         if is_log_full && self.trees.is_checkpointing(tree) {
-            first.stops.has_waited = true;
+            first.stops.await_checkpoint();
         } else if is_log_full {
-            first.stops.checkpoints += 1;
-            first.stops.oldest_patch = open.tree.oldest_patch();
+            first.stops.request_checkpoint(open.tree.oldest_patch());
             checkpoint = Some(Task::internal(
                 Target { options: ClientOptions::internal(), ..first.target() },
                 TaskKind::Checkpoint,
@@ -190,8 +148,7 @@ impl<D: Disk> Execution<D> {
 
     /// Counts a run of a long command whose key has changed under it. Returns false if that has ended the batch.
     pub(super) fn discard_run(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round) -> bool {
-        round.tasks[0].stops.discarded_runs += 1;
-        let may_repeat = round.tasks[0].stops.discarded_runs < DISCARDED_RUNS_MAX;
+        let may_repeat = round.tasks[0].stops.discard_run();
         if !may_repeat {
             self.refuse_first(core, answers, round, KEEPS_CHANGING);
         }
@@ -202,7 +159,7 @@ impl<D: Disk> Execution<D> {
 impl Trees {
     /// Checks that a task may wait for its tree's obstacle, and adds the pages to read ahead. The error is the task's.
     pub(super) fn prepare_fetch(&mut self, core: &Core, task: &Task, open: &mut OpenTree) -> Result<(), String> {
-        if task.stops.fetches == 0 {
+        if task.stops.fetches() == 0 {
             // The pages of earlier commands must not count against this one.
             open.distrust_check();
             self.cache.adopt_pages(open);
@@ -221,7 +178,7 @@ impl Trees {
     /// So its fetch also reads the pages around that one, at about the cost of the discarded run (as in ski rental). All
     /// runs together then cost no more than loading the tree.
     fn read_ahead(&self, core: &Core, task: &Task, open: &mut OpenTree) {
-        let extra_runs = usize::from(task.stops.fetches.saturating_sub(FETCHES_BEFORE_READ_AHEAD));
+        let extra_runs = usize::from(task.stops.fetches().saturating_sub(FETCHES_BEFORE_READ_AHEAD));
         let room_bytes = (self.loaded_bytes_max() / 4).saturating_sub(open.loaded_bytes());
         let room_pages = room_bytes / open.paging.sizes(open.tree.of_type()).leaf;
         if extra_runs == 0 || room_pages == 0 || open.has_large_pages {
@@ -243,9 +200,7 @@ impl Trees {
             Some(Unavailable::Lost) => TORN,
             Some(Unavailable::Unreachable) => PAGES_UNREACHABLE,
             Some(Unavailable::Unreadable) => UNREADABLE,
-            None if open.obstacle.is_log_full => {
-                (task.stops.checkpoints == CHECKPOINTS_MAX).then_some(NO_CHECKPOINT)?
-            }
+            None if open.obstacle.is_log_full => (!task.stops.may_request_checkpoint()).then_some(NO_CHECKPOINT)?,
             None if open.loaded_bytes() > bytes_max => {
                 let advice = "nothing was changed: ask for fewer elements at once, by ranges, counts or a scan";
                 return Some(format!(
@@ -253,7 +208,7 @@ impl Trees {
                     bytes_max >> 20
                 ));
             }
-            None => (task.stops.fetches >= FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
+            None => (task.stops.fetches() >= FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
         };
         Some(text.to_owned())
     }

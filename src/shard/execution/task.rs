@@ -11,7 +11,7 @@ use super::long_command::LongCommand;
 use super::owned_key::OwnedKey;
 use super::paxos::Preparation;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
-use super::suspension::Stops;
+use super::stops::Stops;
 use super::transaction::{BatchRef, CleanupWaiter};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Access;

@@ -7,7 +7,7 @@ use annulus_object::value::transaction::Intent;
 use annulus_object::{Dot, lww};
 
 use super::{CartRead, Operation, Purpose, Reader};
-use crate::commands::dynamo::{self};
+use crate::commands::dynamo;
 use crate::shard::core::Core;
 use crate::shard::execution::conflict::Conflict;
 use crate::shard::execution::deferred::Folded;

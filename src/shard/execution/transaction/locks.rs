@@ -427,7 +427,7 @@ impl<D: Disk> Execution<D> {
         let mut source = TreeSource::new(stored, &mut self.trees, paging(core));
         source.object = object;
         source.generation = self.observers.watches.generation(key.hash);
-        stops.configure(&mut source);
+        source.follow(stops);
         let version = self.observers.tracking.on_locked(&mut source, core.node.tracking.clients.get() > 0);
         match Grant::of(&mut source, policy, fullness, now_ms) {
             Ok(mut grant) => {

@@ -27,8 +27,8 @@ use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::task_queues::TaskQueues;
+pub(super) use running::CheckpointId;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
-pub(super) use running::{CheckpointId, RENEWAL_US};
 use running::{Plan, Running};
 
 /// A key that no client writes for this long gets a write that shortens its root.

@@ -25,7 +25,7 @@ impl Round {
         let segments = open.obstacle.missing.iter().filter(|id| id.is_segment()).count();
         !self.has_fetched_segments
             && segments > 0
-            && (segments <= RECENT_SEGMENTS_MAX || self.tasks[0].stops.fetches > 0)
+            && (segments <= RECENT_SEGMENTS_MAX || self.tasks[0].stops.fetches() > 0)
             && !open.obstacle.missing.iter().any(|id| open.unavailable.contains_key(id))
             && !mutated(Mutation::SegmentFetchEndsRound)
     }

@@ -40,7 +40,7 @@ fn short_command(task: &Task) -> Option<&Parked> {
 fn read_ahead(open: &mut OpenTree, tasks: &[Task]) {
     let is_pop = |task: &Task| task.command().is_some_and(|it| unit::only_removes_elements(it.row, &it.arguments()));
     let pops = if is_pop(&tasks[0]) { tasks.iter().filter(|task| is_pop(task)).count() } else { 1 };
-    let count = (pops << tasks[0].stops.fetches.min(16)).min(READ_AHEAD_ELEMENTS_MAX);
+    let count = (pops << tasks[0].stops.fetches().min(16)).min(READ_AHEAD_ELEMENTS_MAX);
     // Every command on a stream needs its groups in front or its header at the back. Only a trim removes from an end.
     let may_trim = tasks[0].command().is_some_and(|it| matches!(it.row.name, "xadd" | "xtrim"));
     let ends: &[End] = if !open.tree.is_stream() {

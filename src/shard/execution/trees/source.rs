@@ -18,6 +18,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::engine_key::{EngineKey, Unwritten};
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::receipts::history_clock;
+use crate::shard::execution::stops::Stops;
 
 /// The most pages that a run of a command loads. `fetch` loads further ones in steps.
 const LOADED_AT_ONCE: usize = 256;
@@ -35,7 +36,7 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     /// See [`OpenTree::never_waits`].
     pub(in crate::shard::execution) never_waits: bool,
     /// Nor do commands wait once the redo log has lost the patches of this version.
-    pub(in crate::shard::execution) awaited_patch: Option<TreeVersion>,
+    awaited_patch: Option<TreeVersion>,
     /// No client writes the root: the batch only shortens its redo log, or removes expired fields.
     pub(in crate::shard::execution) is_copy: bool,
     /// The version of the key while it is absent: see `execution::watches`.
@@ -63,6 +64,12 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             watched_version: None,
             merges: false,
         }
+    }
+
+    /// Takes over how long a task has waited for a shorter redo log.
+    #[inline]
+    pub(in crate::shard::execution) fn follow(&mut self, stops: Stops) {
+        (self.never_waits, self.awaited_patch) = stops.log_wait();
     }
 
     /// Uses the pages that were fetched for an earlier run.

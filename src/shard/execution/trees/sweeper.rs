@@ -28,7 +28,6 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{RootId, TreeId};
 use annulus_object::{Clock, SiblingRef};
 
-use super::checkpoint::RENEWAL_US;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::OwnedKey;
@@ -42,6 +41,9 @@ const RUNNING_MAX: usize = 32;
 /// The fences before a tree counts as dead. They are a cycle apart, so that with `interval` durability the first
 /// is on stable storage.
 const FENCES: u8 = 2;
+/// A checkpoint that takes longer writes its anchor again at this interval, and at its end. The sweeper may have passed its
+/// tree meanwhile.
+pub(super) const RENEWAL_US: u64 = 10_000_000;
 /// This long after an anchor was read, every checkpoint of its dead tree has ended or has renewed the anchor.
 const GRACE_US: u64 = 2 * RENEWAL_US;
 

@@ -20,12 +20,10 @@ use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::trees::Trees;
 use crate::shard::execution::trees::records::{Records, Requester, RootVersion, Update};
+use crate::shard::execution::trees::sweeper::RENEWAL_US;
 
 /// The most page writes of one checkpoint that are queued or in flight.
 const WINDOW: usize = 1024;
-/// A checkpoint that takes longer writes its anchor again at this interval, and at its end. The sweeper may have passed its
-/// tree meanwhile.
-pub(in crate::shard::execution::trees) const RENEWAL_US: u64 = 10_000_000;
 
 /// Some writes, and what they achieve.
 pub(super) type Plan = (Checkpoint, Progress);

@@ -66,6 +66,8 @@ pub(super) fn lagging_replica(length: usize, has_root: bool) -> Outcome<(World, 
     }
     world.verified_snapshot(first)?;
     world.verified_snapshot(second)?;
+    // The metrics have to show the earlier checkpoints, or the next step would take one of them for its own.
+    world.run_for(50 * MILLISECOND);
     world.cut(first, &[third]);
     world.push_and_trim(first, length..100)?;
     if has_root {
