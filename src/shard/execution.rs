@@ -46,6 +46,7 @@ mod range;
 mod read_your_writes;
 mod readings;
 mod receipts;
+mod registers;
 mod removals;
 mod replicas;
 pub mod replication;

@@ -250,8 +250,12 @@ impl Operations {
         self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(Box::new(round)));
     }
 
-    /// Begins a request for a page or an anchor. [`Operations::keep_record`] follows.
-    pub(super) fn begin_record(&mut self, core: &Core, key: &Key<'_>) -> ClientToken {
+    /// Begins a request for a page, an anchor or a transaction, outside the admission window.
+    pub(super) fn begin_internal(&mut self, core: &Core, key: &Key<'_>, purpose: Purpose) -> ClientToken {
+        assert!(
+            matches!(purpose, Purpose::Record(_) | Purpose::Transaction(_)),
+            "only these are counted when they end"
+        );
         self.records += 1;
         let operation = Operation {
             to: ReplyTo::Nobody,
@@ -260,7 +264,7 @@ impl Operations {
             partition: key.partition,
             hash: key.hash,
             written: WriteFacts::default(),
-            purpose: Purpose::Record(None),
+            purpose,
             class: RequestClass::Round,
             began_us: core.now_us(),
             is_reserved: false,
@@ -273,12 +277,6 @@ impl Operations {
 
     pub(super) fn keep_record(&mut self, token: ClientToken, record: RecordOperation) {
         self.all.get_mut(number_of(token)).purpose = Purpose::Record(Some(Box::new(record)));
-    }
-
-    pub(super) fn begin_transaction(&mut self, core: &Core, key: &Key<'_>, request: TransactionRequest) -> ClientToken {
-        let token = self.begin_record(core, key);
-        self.get_mut(token).purpose = Purpose::Transaction(request);
-        token
     }
 
     /// The quorum reads of commands: where each replies, and when it began.

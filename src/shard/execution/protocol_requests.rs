@@ -33,6 +33,13 @@ pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
     core.suspects.shrink(&*view.routes, view.own, &target.key, quorum, request_options(core, target))
 }
 
+/// The quorum of the node's own CASPaxos rounds.
+pub(super) fn majority_quorum(core: &Core) -> Quorum {
+    let Quorum { n, dw, .. } = core.quorum(Default::default(), &Policy::DEFAULT);
+    let majority = n / 2 + 1;
+    Quorum { n, r: majority, w: majority, pr: 0, pw: 0, dw: dw.min(majority) }
+}
+
 /// A write request with no causal context.
 #[inline(always)]
 pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, write: Write<'a>) -> Put<'a> {

@@ -23,10 +23,11 @@ use crate::shard::execution::Execution;
 use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::paxos::Round;
+use crate::shard::execution::protocol_requests::majority_quorum;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{Task, TaskKind};
 use crate::shard::execution::task_queues::{BatchState, TaskQueues};
-use crate::shard::execution::trees::{PendingCheckpoint, majority_quorum};
+use crate::shard::execution::trees::PendingCheckpoint;
 
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
 const DELAY_US: u64 = 5_000;
@@ -121,7 +122,7 @@ impl Cleanups {
     pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
         self.in_flight += 1;
         let mut options = ClientOptions::internal();
-        let majority = majority_quorum(core, key.partition).w;
+        let majority = majority_quorum(core).w;
         options.consistency.set(Count::R, majority);
         options.consistency.set(Count::W, majority);
         Task::internal(

@@ -1,5 +1,4 @@
-//! The CASPaxos rounds on the commit records of a core's partitions. All changes that wait share a round. These rounds are
-//! outside the admission window, which may be full of commands that wait for them.
+//! The CASPaxos rounds on the commit records of a core's partitions. All changes that wait share a round.
 //!
 //! Invariant: a change has its result only once its round's write is chosen, and that write's dot is above the change's batch.
 
@@ -7,28 +6,23 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure};
-use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::data_plane::store::Store;
 use annulus_cluster::paxos::acceptor::can_prepare;
 use annulus_cluster::transaction::decision::{self, Decision, Outcome};
-use annulus_engine::{Disk, Key};
-use annulus_object::keyspace::Policy;
+use annulus_engine::Disk;
 use annulus_object::value::transaction::{BatchId, CommitRecord};
 use annulus_object::{Actor, Clock, Dot, Write};
 use annulus_replica_store::ReplicaStore;
 
 use super::message::Message;
 use super::{TransactionRequest, Transactions};
-use crate::commands::consistency::ClientOptions;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::{ReadObject, without_evicted};
-use crate::shard::execution::protocol_requests::{get_request, put_request};
-use crate::shard::execution::request::Target;
-use crate::shard::execution::trees::majority_quorum;
+use crate::shard::execution::operations::Purpose;
+use crate::shard::execution::protocol_requests::majority_quorum;
 
 /// The removal of an entry waits this long for a round that it can share.
 const REMOVAL_DELAY_US: u64 = 200_000;
@@ -168,14 +162,14 @@ impl CommitRecords {
 /// Whether a round on a partition's commit record is likely to succeed.
 pub(super) fn is_record_available(core: &Core, partition: u16) -> bool {
     let view = &core.cluster.view;
-    let quorum = majority_quorum(core, partition);
+    let quorum = majority_quorum(core);
     let trusted =
         core.cluster.reachable_replicas(partition).filter(|node| core.suspects.nodes().all(|suspect| suspect != *node));
     can_prepare(&*view.routes, view.own, partition, quorum) && trusted.count() >= usize::from(quorum.w)
 }
 
-fn target_of(key: Key<'_>) -> Target<'_> {
-    Target { key, options: ClientOptions::internal(), policy: &Policy::DEFAULT }
+fn purpose_of(partition: u16) -> Purpose {
+    Purpose::Transaction(TransactionRequest::CommitRecord(partition))
 }
 
 impl<D: Disk> Execution<D> {
@@ -193,11 +187,7 @@ impl<D: Disk> Execution<D> {
         }
         for partition in due {
             let name = CommitRecord::name(partition);
-            let key = self.key(&name, partition);
-            let token = self.operations.begin_transaction(core, &key, TransactionRequest::CommitRecord(partition));
-            let get =
-                Get { quorum: majority_quorum(core, partition), ..get_request(core, token, target_of(key), None) };
-            self.tell(core, Event::PrepareToDelete(get));
+            self.prepare_register(core, self.key(&name, partition), purpose_of(partition));
         }
     }
 
@@ -218,7 +208,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    fn write_record(&mut self, core: &mut Core, partition: u16, claim: ClientToken, object: &[u8]) {
+    fn write_record(&mut self, core: &mut Core, partition: u16, prepare: ClientToken, object: &[u8]) {
         let name = CommitRecord::name(partition);
         let key = self.key(&name, partition);
         let horizon = self.engine().eviction_horizon(partition).max(core.cluster.view.dead);
@@ -227,7 +217,7 @@ impl<D: Disk> Execution<D> {
         let stored = object.shown().and_then(|shown| shown.value).map(CommitRecord::decode);
         if stored == Some(None) {
             // A newer version has written it.
-            self.tell(core, Event::Release { claim, hash: key.hash });
+            self.release_register(core, prepare, key);
             return self.transactions.on_record_failed(core, partition, Failure::NotCoordinating);
         }
         let mut record = decision::open(stored.flatten(), horizon);
@@ -244,14 +234,10 @@ impl<D: Disk> Execution<D> {
             matches!(it, Sequel::Send(Message::Resolved { outcome: Some(Outcome::Decided(_)), .. }))
         };
         if mutated(Mutation::OutcomeFromQuorumRead) && register.written.iter().all(is_listed) {
-            self.tell(core, Event::Release { claim, hash: key.hash });
+            self.release_register(core, prepare, key);
             return self.transactions.on_record_chosen(core, partition);
         }
-        let encoded = record.encode();
-        let token = self.operations.begin_transaction(core, &key, TransactionRequest::CommitRecord(partition));
-        let put = put_request(core, token, target_of(key), Write::value(&encoded, 0));
-        let put = Put { context: Some(&context), quorum: majority_quorum(core, partition), ..put };
-        self.tell_with(core, Event::ClaimedPut { claim, put }, RequestOptions::HAS_RECEIPT);
+        self.accept_register(core, prepare, key, Write::value(&record.encode(), 0), &context, purpose_of(partition));
     }
 }
 

@@ -1,18 +1,17 @@
-//! Reads and writes of pages and anchors. In a cluster each of these records is a CASPaxos register. A standalone node
-//! writes to its engine, and waits for the commit. Either way a write ends when it is on stable storage (rule P2).
+//! Reads and writes of pages and anchors. In a cluster each of these records is a CASPaxos register (see `registers`). A
+//! standalone node writes to its engine, and waits for the commit. Either way a write ends when it is on stable storage
+//! (rule P2).
 //!
 //! Invariant: a core has one CASPaxos round in flight for a record. An acceptor cannot tell two of them apart.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use annulus_cluster::base::ids::ClientToken;
-use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
-use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
+use annulus_cluster::data_plane::event::{Event, Get, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, Engine, Found, Key, Need, Refusal};
-use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{Anchor, PageId, PageWrite, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
@@ -21,7 +20,9 @@ use super::checkpoint::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::protocol_requests::majority_quorum;
 use crate::shard::execution::receipts::history_clock;
 use crate::shard::jobs::Sender;
 
@@ -285,23 +286,17 @@ fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
         || core.cluster.reachable_replicas(partition).count() == core.cluster.view.routes.owners(partition).len()
 }
 
-/// The quorum of an internal CASPaxos register.
-pub(in crate::shard::execution) fn majority_quorum(core: &Core, partition: u16) -> Quorum {
-    quorum(core, partition, Readers::Majority)
-}
-
-/// The settings R and W are for clients. Pages need a majority, whatever these say.
-fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
-    let Quorum { n, dw, .. } = core.quorum(Default::default(), &Policy::DEFAULT);
-    let majority = n / 2 + 1;
+/// The quorum of a read.
+fn read_quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
+    let majority = majority_quorum(core);
     let r = match readers {
         Readers::Memory | Readers::One => 1,
-        Readers::Majority => majority,
+        Readers::Majority => majority.r,
         Readers::AllReachable | Readers::All => {
-            u8::try_from(core.cluster.reachable_replicas(partition).count()).unwrap_or(n).clamp(1, n)
+            u8::try_from(core.cluster.reachable_replicas(partition).count()).unwrap_or(majority.n).clamp(1, majority.n)
         }
     };
-    Quorum { n, r, w: majority, pr: if readers.more().is_none() { r } else { 0 }, pw: 0, dw: dw.min(majority) }
+    Quorum { r, pr: if readers.more().is_none() { r } else { 0 }, ..majority }
 }
 
 /// Writes to the engine of a standalone node, and returns the commit to wait for.
@@ -408,18 +403,18 @@ impl<D: Disk> Execution<D> {
             }
         };
         let owned = operation.key.clone();
-        let mut quorum = quorum(core, key.partition, readers.unwrap_or(Readers::Majority));
-        if readers == Some(Readers::AllReachable) && matches!(operation.requester, Requester::JobRead(_)) {
+        let key = owned.borrow();
+        let is_for_job = matches!(operation.requester, Requester::JobRead(_));
+        let purpose = Purpose::Record(Some(Box::new(operation)));
+        self.trees.records.in_flight += 1;
+        let Some(readers) = readers else { return self.prepare_register(core, key, purpose) };
+        let mut quorum = read_quorum(core, key.partition, readers);
+        if readers == Readers::AllReachable && is_for_job {
             quorum.r = quorum.r.max(quorum.n / 2 + 1);
         }
-        let key = owned.borrow();
+        let client = self.operations.begin_internal(core, &key, purpose);
         let deadline_us = core.now_us() + core.timeout_us();
-        self.trees.records.in_flight += 1;
-        let client = self.operations.begin_record(core, &key);
-        self.operations.keep_record(client, operation);
-        let get = Get { client, key, own_last: None, quorum, deadline_us };
-        // A full disk takes pages and anchors, or its queues could not be drained.
-        self.tell(core, if readers.is_some() { Event::Get(get) } else { Event::PrepareToDelete(get) });
+        self.tell(core, Event::Get(Get { client, key, own_last: None, quorum, deadline_us }));
     }
 
     fn on_record_read(&mut self, core: &mut Core, operation: RecordOperation, object: Option<&[u8]>) {
@@ -437,7 +432,7 @@ impl<D: Disk> Execution<D> {
     pub(in crate::shard::execution) fn on_record_found(
         &mut self,
         core: &mut Core,
-        (proposer, mut operation): (ClientToken, RecordOperation),
+        (prepare, mut operation): (ClientToken, RecordOperation),
         bytes: &[u8],
         reach: Reach,
     ) {
@@ -468,7 +463,7 @@ impl<D: Disk> Execution<D> {
             (Decision::Keep, _) if reach != Reach::Owners => object.rewrite(),
             (decision, _) => {
                 let clock = matches!(decision, Decision::Keep).then(|| object.highest());
-                self.tell(core, Event::Release { claim: proposer, hash: key.hash });
+                self.release_register(core, prepare, key);
                 return self.trees.records.end_write(operation, clock);
             }
         };
@@ -479,19 +474,7 @@ impl<D: Disk> Execution<D> {
         if above > object.highest() {
             context.insert(Dot::new(above, Actor::CLAIMS));
         }
-        let put = Put {
-            client: self.operations.begin_record(core, &key),
-            key,
-            write,
-            context: Some(&context),
-            own_last: None,
-            own_is_alone: false,
-            is_repeatable: false,
-            quorum: quorum(core, key.partition, Readers::Majority),
-            deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
-        };
-        let token = put.client;
-        self.tell(core, Event::ClaimedPut { claim: proposer, put });
+        let token = self.accept_register(core, prepare, key, write, &context, Purpose::Record(None));
         drop(value);
         self.operations.keep_record(token, operation);
     }

@@ -21,6 +21,7 @@ use crate::shard::execution::batch::Batch;
 use crate::shard::execution::deferred::Folded;
 use crate::shard::execution::engine_key::EngineKey;
 use crate::shard::execution::object::{ReadObject, without_removed};
+use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::own_writes::{OwnWrite, Written};
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::paxos::{Round, WriteSet, write_for};
@@ -118,8 +119,11 @@ impl<D: Disk> Execution<D> {
             }
             (None, _) if mutated(Mutation::ReadsNotValidated) => return self.vote(core, held, Vote::default()),
             (None, _) => {
-                let token =
-                    self.operations.begin_transaction(core, &round.target().key, TransactionRequest::Vote(hash));
+                let token = self.operations.begin_internal(
+                    core,
+                    &round.target().key,
+                    Purpose::Transaction(TransactionRequest::Vote(hash)),
+                );
                 self.validate_round(core, round.prepare.take().expect("a lock votes once"), token, hash);
                 held.object = Vec::new();
             }
@@ -153,7 +157,11 @@ impl<D: Disk> Execution<D> {
     fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {
         let claim = round.prepare.take().expect("a lock votes once");
         let target = round.target();
-        let token = self.operations.begin_transaction(core, &target.key, TransactionRequest::Vote(round.hash));
+        let token = self.operations.begin_internal(
+            core,
+            &target.key,
+            Purpose::Transaction(TransactionRequest::Vote(round.hash)),
+        );
         let put = Put { context: Some(context), ..put_request(core, token, target, write) };
         // A doubt only aborts the batch.
         let options = request_options(core, target).with_if(RequestOptions::HAS_RECEIPT, true);
