@@ -92,6 +92,23 @@ impl From<NotLoaded> for Stop {
     }
 }
 
+/// Why a command has stopped without an effect, and what it needs to run again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Halt {
+    /// See [`NotLoaded`].
+    NotLoaded,
+    /// Its script has used up its time on the core.
+    NeedsThread,
+    /// Its script has made a call that only a transaction serves.
+    NeedsTransaction,
+}
+
+impl From<NotLoaded> for Halt {
+    fn from(NotLoaded: NotLoaded) -> Self {
+        Self::NotLoaded
+    }
+}
+
 /// A core's state for commands on collections.
 #[derive(Debug, Default)]
 pub(crate) struct CollectionState {
@@ -112,13 +129,25 @@ pub(crate) struct CollectionState {
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
     /// A script has stopped at the end of its time on the core.
-    pub(crate) needs_thread: bool,
+    pub(super) needs_thread: bool,
     /// A script has stopped at a call that only a transaction serves, such as one on another key.
-    pub(crate) needs_transaction: bool,
+    pub(super) needs_transaction: bool,
     pub(crate) events: EventLog,
 }
 
 impl CollectionState {
+    /// Completes the result of [`run`] for a command that may have a script, and gets ready for the next one.
+    #[inline(always)]
+    pub(crate) fn end_run(&mut self, ran: Result<Change, NotLoaded>) -> Result<Change, Halt> {
+        let needs_thread = std::mem::take(&mut self.needs_thread);
+        let needs_transaction = std::mem::take(&mut self.needs_transaction);
+        ran.map_err(|NotLoaded| match (needs_transaction, needs_thread) {
+            (true, _) => Halt::NeedsTransaction,
+            (false, true) => Halt::NeedsThread,
+            (false, false) => Halt::NotLoaded,
+        })
+    }
+
     /// A new state with the same settings.
     pub(crate) fn with_same_settings(&self) -> Self {
         Self {

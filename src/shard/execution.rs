@@ -61,6 +61,8 @@ mod suspects;
 mod suspension;
 mod task;
 mod task_queues;
+#[cfg(test)]
+mod tests;
 pub(super) mod tracking;
 pub(in crate::shard) mod transaction;
 mod trees;
@@ -173,7 +175,7 @@ fn prefetch_routes<'k>(core: &Core, keys: impl Iterator<Item = &'k Key<'k>>) {
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
     pub(super) replication: Replication,
-    pub(super) queues: KeyQueues,
+    queues: KeyQueues,
     operations: Operations,
     tasks: TaskQueues,
     escalations: Escalations,
@@ -187,15 +189,15 @@ pub struct Execution<D: Disk> {
     flush_pause: FlushPause,
     proposer_ids: ProposerIds,
     removals: removals::RemovalChecks,
-    pub(super) commits: CommitWaiters,
-    pub(super) readings: Readings,
+    commits: CommitWaiters,
+    readings: Readings,
     pub(super) memory_waiters: Slab<memory_waiters::MemoryWaiter>,
-    pub(super) scans: Scans,
+    scans: Scans,
     held_listings: HeldListings,
     jobs: ExecutionJobs<D>,
     snapshot: SnapshotInbox,
     /// Commands that stalled on full engine buffers or the protocol's in-flight limit, in order.
-    pub(super) stalled: VecDeque<Parked>,
+    stalled: VecDeque<Parked>,
     /// Since when only repair writes have been waiting for the log.
     repairs_since_us: Option<u64>,
     iterations: Iterations,
@@ -413,6 +415,18 @@ impl<D: Disk> Execution<D> {
         is_on_key && !core.cluster.is_standalone() && self.has_room() && self.has_room_to_wait()
     }
 
+    /// A number that grows with each command whose reply waits for the log.
+    #[inline]
+    pub(super) fn commit_waiters(&self) -> usize {
+        self.commits.len() + self.local.commands
+    }
+
+    /// The number of records that are being read from the disk.
+    #[inline]
+    pub(super) fn disk_reads(&self) -> usize {
+        self.readings.len()
+    }
+
     /// The size of the admission window.
     pub(super) fn window_size(&self) -> usize {
         self.operations.window.size()
@@ -434,8 +448,7 @@ impl<D: Disk> Execution<D> {
     /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
     /// state. It waits for no escalated script, which may itself wait for a listing.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_standalone()
-            && !(self.queues.len() == self.escalations.held_queues && self.local.open.is_empty())
+        core.cluster.is_standalone() && (self.queues.len() != self.escalations.held_queues || self.local.has_open())
     }
 
     /// Holds back a reply until the commit that it depends on is durable.

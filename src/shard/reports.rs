@@ -53,12 +53,12 @@ impl<D: Disk> Shard<D> {
         let (sender, replies) = io.channel();
         let to_trace = ReplyTo::Gather { gather: self.gather_for_job(1, sender), part: 0 };
         let (core, execution, mut router) = self.layers();
-        let commits = execution.commits.len() + execution.local.commands;
-        let readings = execution.readings.len();
+        let commits = execution.commit_waiters();
+        let readings = execution.disk_reads();
         router.answer(core, to_trace, |core, out| execution.run(core, &command, to_trace, out));
-        if execution.commits.len() + execution.local.commands > commits {
+        if execution.commit_waiters() > commits {
             trace.disk_wait = Some(("commit", core.precise_ns() / 1000));
-        } else if execution.readings.len() > readings {
+        } else if execution.disk_reads() > readings {
             trace.disk_wait = Some(("read", core.precise_ns() / 1000));
         }
         let job = core.jobs.add_command(request.row.name, to, trace.finish(io, replies));

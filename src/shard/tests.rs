@@ -442,7 +442,7 @@ impl Cluster {
             let waits = self
                 .cores
                 .iter()
-                .any(|core| !core.shard.execution.commits.is_empty() || !core.shard.execution.stalled.is_empty());
+                .any(|core| !core.shard.execution.commits().is_empty() || core.shard.execution.is_stalled());
             // Failed background work is retried after a second.
             if quiet >= if waits { 3000 } else { 50 } {
                 return;

@@ -17,6 +17,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
+use annulus_object::keyspace::Conflicts;
 use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::{self, TypedValue, tree};
 use annulus_object::{Dot, Fullness};
@@ -34,7 +35,7 @@ use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
 use crate::commands::blocking;
-use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope, Stop};
+use crate::commands::call::{self, Halt, ReplyWriter, Scope, Stop};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
@@ -56,6 +57,9 @@ const RUNS_PER_LEASE: u16 = 4;
 const LARGE_ROOT_BYTES: usize = 8 << 10;
 const LARGE_ROOT_RUNS: Duration = Duration::from_millis(5);
 
+/// As the number of clients that wait ahead of a pop, it leaves them all elements. The pop's own client has gone.
+const ALL_RESERVED: usize = usize::MAX;
+
 /// What a batch waits for. Its first command has had no effect.
 pub(super) enum Missing {
     /// The key's record, which is on the disk.
@@ -68,10 +72,21 @@ pub(super) enum Missing {
     Fold,
     /// The obstacle of this tree, whose root depends on this commit.
     Tree(Box<OpenTree>, Option<Commit>),
+    /// More time than the core gives a script. The command runs again as a long one.
+    Time,
     /// A separate thread for this command.
     Thread(Box<LongCommand>),
     /// A transaction for the script of its first task.
     Transaction,
+}
+
+/// The state of its key from which a batch begins.
+#[derive(Clone, Copy)]
+pub(super) enum Base<'a> {
+    /// The record in this core's engine, on a standalone node.
+    Engine(Conflicts),
+    /// The object that the replicas have returned. With `merges`, a hash or a set gets versions for its elements.
+    Replicas { mode: CommitMode, object: ReadObject<'a>, merges: bool },
 }
 
 pub(super) struct Batch<'a, D: Disk> {
@@ -98,27 +113,36 @@ pub(super) fn run_handler(
     source: &mut dyn Source,
     waiters: usize,
     out: &mut Vec<u8>,
-) -> Result<Change, NotLoaded> {
+) -> Result<Change, Halt> {
     panics::enter_command(request.row.name);
-    core.collections.needs_thread = false;
-    core.collections.needs_transaction = false;
     let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
     let caller = request.asker.into();
     let scope = Scope { default_expiry_ms, caller, waiters, ..core.scope(Some(request.the_key().bytes)) };
-    call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
+    let ran = call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol });
+    core.collections.end_run(ran)
 }
 
 impl<'a, D: Disk> Batch<'a, D> {
-    /// A batch on the engine's copy of a key, unless its source is then shown the replicas' object.
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(
         core: &Core,
-        mode: CommitMode,
+        base: Base<'a>,
         key: EngineKey<'a, D>,
         trees: &'a mut Trees,
         observers: &'a mut Observers,
     ) -> Self {
-        let source = TreeSource::new(key, trees, paging(core));
+        let mut source = TreeSource::new(key, trees, paging(core));
+        let mode = match base {
+            Base::Engine(conflicts) => {
+                source.merges = conflicts == Conflicts::Merge;
+                CommitMode::Local
+            }
+            Base::Replicas { mode, object, merges } => {
+                source.object = Some(object);
+                source.merges = merges;
+                mode
+            }
+        };
         Self {
             mode,
             fullness: None,
@@ -131,6 +155,13 @@ impl<'a, D: Disk> Batch<'a, D> {
         }
     }
 
+    /// Goes on from the change of earlier commands, and the tree with their edits.
+    #[inline]
+    pub(super) fn resume(&mut self, change: Change, tree: Option<Box<OpenTree>>) {
+        self.change = change;
+        self.source.resume(tree);
+    }
+
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
     #[inline(always)]
     fn consult_observers(&mut self, core: &Core, request: &Request<'_>) -> usize {
@@ -138,7 +169,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             && request.row.command() == Some(Command::Exec)
             && blocking::is_attempt(request.args)
         {
-            return usize::MAX;
+            return ALL_RESERVED;
         }
         if !self.observers.has_interest {
             return 0;
@@ -164,7 +195,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         if self.observers.may_track(request) {
             self.track(core, request, false);
         }
-        ran.map_err(|NotLoaded| self.missing())?;
+        ran.map_err(|halt| if halt == Halt::NeedsThread { Missing::Time } else { self.missing() })?;
         if core.reservations.try_reserve(to, out.len() - reply_start, REPLY_COPIES) {
             return Ok(());
         }
@@ -179,7 +210,7 @@ impl<'a, D: Disk> Batch<'a, D> {
 
     /// Runs a command on the changes of those before it.
     #[inline]
-    pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
+    pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), Halt> {
         let mode = self.mode;
         let object = self.source.object;
         let waiters = self.consult_observers(core, request);
@@ -253,22 +284,19 @@ impl<'a, D: Disk> Batch<'a, D> {
         let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
         let is_inseparable = round.is_in_doubt() && (round.tasks.len() > 1 || folds);
         let slice = if is_inseparable { core.scripts.slice.take() } else { None };
-        core.collections.needs_transaction = false;
         let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
         let may_detach = core.scripts.slice.is_some();
         core.scripts.slice = core.scripts.slice.or(slice);
         let count = match ran {
             Ok(0) => return Err(Missing::Memory),
             Ok(count) => count,
-            Err(NotLoaded) if std::mem::take(&mut core.collections.needs_transaction) => {
-                return Err(Missing::Transaction);
-            }
-            Err(NotLoaded) if may_detach && folds && round.tasks[0].is_long => return Err(Missing::Fold),
-            Err(NotLoaded) if may_detach && let Some(command) = self.detach(core, &mut round.tasks[0]) => {
+            Err(Halt::NeedsTransaction) => return Err(Missing::Transaction),
+            Err(_) if may_detach && folds && round.tasks[0].is_long => return Err(Missing::Fold),
+            Err(_) if may_detach && let Some(command) = self.detach(core, &mut round.tasks[0]) => {
                 queues.put_back(round.hash, round.tasks.split_off(1));
                 return Err(Missing::Thread(command));
             }
-            Err(NotLoaded) => {
+            Err(_) => {
                 self.source.prefetch_for(core, round.tasks.make_contiguous());
                 let missing = self.missing();
                 // A root that the cache does not take is read again after each fetch, whose result must last until then.
@@ -314,13 +342,13 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Applies the deferred writes that stand beside a root.
-    fn fold(&mut self, core: &Core) -> Result<(), NotLoaded> {
+    fn fold(&mut self, core: &Core) -> Result<(), Halt> {
         let object = self.source.object.filter(|object| self.mode == CommitMode::Paxos && object.needs_fold());
         match object.map(|object| self.edit(core.now.unix_ms, |draft| fold_into_tree(&object, draft))) {
             Some(Ok(tree_map)) => self.tree_map = tree_map,
             Some(Err(Stop::Missing(missing))) => {
                 self.source.load_pages(missing);
-                return Err(NotLoaded);
+                return Err(Halt::NotLoaded);
             }
             None | Some(Err(_)) => {}
         }
@@ -328,7 +356,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Returns the number of tasks that have run; 0 if the reply of the first has found no room.
-    fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, NotLoaded> {
+    fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, Halt> {
         let began_ns = core.timing_started_ns();
         let mut event_bytes = 0;
         let mut is_overdrawn = false;
@@ -342,8 +370,8 @@ impl<'a, D: Disk> Batch<'a, D> {
             if may_end && (has_many_events || is_overdrawn || self.ends_before(core, task, began_ns, own_writes)) {
                 return Ok(at);
             }
-            if self.run_task(core, task).is_err() {
-                return if may_end { Ok(at) } else { Err(NotLoaded) };
+            if let Err(halt) = self.run_task(core, task) {
+                return if may_end { Ok(at) } else { Err(halt) };
             }
             event_bytes += task.events.bytes();
             if let (TaskKind::Run(_), Some(to)) = (task.kind, task.command().map(|command| command.to))
@@ -385,7 +413,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             || u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > time_max.as_nanos()
     }
 
-    fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+    fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), Halt> {
         if matches!(task.kind, TaskKind::ExpireFields) {
             task.events = Events::default();
         }
@@ -410,7 +438,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             TaskKind::Checkpoint => {
                 self.source.load_log_to_drain()?;
                 match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
-                    Err(Stop::NotLoaded) => Err(NotLoaded),
+                    Err(Stop::NotLoaded) => Err(Halt::NotLoaded),
                     // A root that cannot be opened stays as it is.
                     _ => Ok(()),
                 }
@@ -436,12 +464,12 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Runs a client's command, and keeps its reply.
-    fn run_command(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+    fn run_command(&mut self, core: &mut Core, task: &mut Task) -> Result<(), Halt> {
         if let Some(mut command) = task.finished.take() {
             self.source.resume(command.take_tree());
             self.finished = Some(command);
         } else if task.is_long && core.scripts.slice.is_some() {
-            return Err(NotLoaded);
+            return Err(Halt::NotLoaded);
         }
         let mut out = std::mem::take(&mut core.collections.reply);
         out.clear();
@@ -454,12 +482,12 @@ impl<'a, D: Disk> Batch<'a, D> {
             if task.reply.is_empty() {
                 core.count_call(request.row, request.args, &out);
             }
-            Ok::<_, NotLoaded>(())
+            Ok::<_, Halt>(())
         });
         if task.stops.fetches() > 0 {
             core.collections.random = core.next_random();
         }
-        task.is_long |= core.collections.needs_thread;
+        task.is_long |= result == Err(Halt::NeedsThread);
         result?;
         task.events = core.collections.events.take();
         if mutated(Mutation::EventBeforeCommit) {

@@ -118,7 +118,7 @@ impl<D: Disk> Execution<D> {
         let hash = request.the_key().hash;
         // The engine knows nothing of other nodes or contexts.
         if !core.cluster.is_standalone() || matches!(request.row.route, Route::Protocol) || request.carries_context() {
-            let may_be_held = core.cluster.is_standalone() || !self.local.open.is_empty();
+            let may_be_held = core.cluster.is_standalone() || self.local.has_open();
             let is_held = || match self.tasks.state(hash) {
                 Some(BatchState::Loading) => self.operations.are_writes_awaited(hash),
                 state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked)),
@@ -146,6 +146,7 @@ impl<D: Disk> Execution<D> {
 
     /// Goes on with a running command that could not end at once: as a reply in steps, or as a task of its key.
     pub(super) fn postpone(&mut self, core: &mut Core, request: &Request<'_>, missing: Missing, to: ReplyTo) -> Reply {
+        let is_long = matches!(missing, Missing::Time);
         match UnfinishedReply::of(core, request, to, missing) {
             Ok(reply) => {
                 self.queues.end(request.queue());
@@ -155,7 +156,6 @@ impl<D: Disk> Execution<D> {
             Err(Missing::Tree(open, _)) => self.trees.cache.put(request.the_key().hash, open),
             Err(_) => {}
         }
-        let is_long = core.collections.needs_thread;
         self.queue_task(core, request, to, is_long)
     }
 

@@ -12,7 +12,7 @@ use annulus_object::Fullness;
 
 use super::batch::Batch;
 use super::trees::TreeSource;
-use crate::commands::call::NotLoaded;
+use crate::commands::call::Halt;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
 use crate::commands::growth::GrowthLimit;
@@ -56,8 +56,8 @@ impl GrowthCheck {
         core: &mut Core,
         draft: &mut Draft<'_>,
         out: &mut Vec<u8>,
-        command: impl FnOnce(&mut Core, &mut Draft<'_>, &mut Vec<u8>) -> Result<Change, NotLoaded>,
-    ) -> Result<Change, NotLoaded> {
+        command: impl FnOnce(&mut Core, &mut Draft<'_>, &mut Vec<u8>) -> Result<Change, Halt>,
+    ) -> Result<Change, Halt> {
         let reply_start = out.len();
         let now_ms = core.now.unix_ms;
         let additions_before = core.collections.additions.as_ref().map_or(0, Vec::len);
@@ -69,7 +69,7 @@ impl GrowthCheck {
         self.has_refused = match &result {
             Ok(change) => self.limit.refuses(change),
             // Growth does not wait for a checkpoint, because the pops behind it would wait too.
-            Err(NotLoaded) => draft.tree().is_some_and(|open| open.obstacle.is_log_full && open.obstacle.needs_room),
+            Err(_) => draft.tree().is_some_and(|open| open.obstacle.is_log_full && open.obstacle.needs_room),
         };
         if !self.has_refused {
             return result;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulus_script::Script;
 
 use super::request::Parked;
-use crate::commands::call::{self, CollectionState, NotLoaded, ReplyWriter, Scope};
+use crate::commands::call::{self, CollectionState, Halt, ReplyWriter, Scope};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::Change;
 use crate::commands::paged::OpenTree;
@@ -28,7 +28,7 @@ pub(super) struct LongCommand {
     hits: u64,
     misses: u64,
     reply: Vec<u8>,
-    result: Option<Result<Change, NotLoaded>>,
+    result: Option<Result<Change, Halt>>,
 }
 
 impl std::fmt::Debug for LongCommand {
@@ -89,16 +89,15 @@ impl LongCommand {
         };
         let reply = ReplyWriter { out: &mut self.reply, protocol: command.protocol };
         let result = call::run(command.row, &command.arguments(), &mut self.key, scope, reply);
-        self.result = Some(result.map(|change| self.key.prepare_commit(change)));
+        self.result = Some(self.collections.end_run(result).map(|change| self.key.prepare_commit(change)));
     }
 
     /// Returns the change and the reply, as if the command had run on the core.
-    pub(super) fn finish(&mut self, core: &mut Core, out: &mut Vec<u8>) -> Result<Change, NotLoaded> {
+    pub(super) fn finish(&mut self, core: &mut Core, out: &mut Vec<u8>) -> Result<Change, Halt> {
         core.hits += self.hits;
         core.misses += self.misses;
         core.collections.additions = self.collections.additions.take();
         core.collections.events.recorded = self.collections.events.take();
-        core.collections.needs_transaction = self.collections.needs_transaction;
         core.start_timing_at(self.began_ns);
         *out = std::mem::take(&mut self.reply);
         self.result.take().expect("the command has run")

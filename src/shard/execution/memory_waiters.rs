@@ -145,8 +145,7 @@ impl<D: Disk> Execution<D> {
     #[cold]
     pub(super) fn repeat_read(&mut self, core: &mut Core, request: &Request<'_>, number: u64, to: ReplyTo) -> Reply {
         let task = Task::of(request, CommitMode::QuorumRead, to);
-        let is_long = core.collections.needs_thread;
-        self.push_command(core, Task { is_on_collection: true, is_long, read_number: Some(number), ..task });
+        self.push_command(core, Task { is_on_collection: true, read_number: Some(number), ..task });
         Reply::Later
     }
 
@@ -213,7 +212,7 @@ impl<D: Disk> Execution<D> {
         }
         let queues: BTreeSet<_> =
             commands.into_iter().filter(|it| it.asker.client != client).map(Parked::queue).collect();
-        self.queues.len() == queues.len() + self.escalations.held_queues && self.local.open.is_empty()
+        self.queues.len() == queues.len() + self.escalations.held_queues && !self.local.has_open()
     }
 
     /// Resumes the waiters that have got their memory.

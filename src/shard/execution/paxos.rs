@@ -45,7 +45,7 @@ pub(super) use self::lone_write::LoneWrite;
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
-use super::batch::{Batch, Missing};
+use super::batch::{Base, Batch, Missing};
 use super::conflict::Conflict;
 use super::deferred::has_versions;
 use super::doubt::{Sent, Settlement};
@@ -469,9 +469,8 @@ impl<D: Disk> Execution<D> {
         let name = OwnedKey::of(&round.target().key);
         let key = name.borrow();
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
-        let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
-        batch.source.merges = core.collections.additions.is_some();
-        batch.source.object = Some(object);
+        let base = Base::Replicas { mode: round.mode, object, merges: core.collections.additions.is_some() };
+        let mut batch = Batch::new(core, base, stored, &mut self.trees, &mut self.observers);
         if let Some(preparation) = &round.tasks[0].preparation {
             batch.source.watched_version = preparation.watched_version(&object).map(Box::new);
         }

@@ -17,7 +17,7 @@ use annulus_net::resp::writer;
 use annulus_object::{Write, value};
 
 use super::Execution;
-use super::batch::{Batch, Missing};
+use super::batch::{Base, Batch, Missing};
 use super::deferred::is_cart;
 use super::engine_key::EngineKey;
 use super::object::{ReadObject, blind_write};
@@ -257,8 +257,8 @@ impl<D: Disk> Execution<D> {
         }
         let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
         let ran = {
-            let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);
-            batch.source.object = Some(object);
+            let base = Base::Replicas { mode: CommitMode::QuorumRead, object, merges: false };
+            let mut batch = Batch::new(core, base, key, &mut self.trees, &mut self.observers);
             let ran =
                 if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, command.to, out) };
             assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);

@@ -26,15 +26,11 @@ pub(super) enum Reading {
 }
 
 #[derive(Default)]
-pub(in crate::shard) struct Readings(Slab<Reading>);
+pub(super) struct Readings(Slab<Reading>);
 
 impl Readings {
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
-    }
-
-    pub(in crate::shard) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Starts a disk read. Returns false if too many are in flight.

@@ -14,7 +14,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::{Commit, Disk, Durability};
 use annulus_object::keyspace::Conflicts;
 
-use super::batch::{Batch, Missing};
+use super::batch::{Base, Batch, Missing};
 use super::engine_key::{EngineKey, Unwritten};
 use super::key_queue::{Blocked, Mode, Position, Waiting};
 use super::owned_key::OwnedKey;
@@ -71,14 +71,14 @@ pub(super) struct OpenBatch {
 /// The batches that wait for the end of an event-loop iteration, by the hashes of their keys.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct LocalBatches {
-    pub(super) open: Vec<u128>,
+    open: Vec<u128>,
     /// These have found no room in the engine.
-    pub(super) stalled: Vec<u128>,
+    stalled: Vec<u128>,
     /// The collections that this iteration has written, direct-mapped.
     recent: Vec<u128>,
     bytes: usize,
     /// Counts the commands that have run in open batches.
-    pub(in crate::shard) commands: usize,
+    pub(super) commands: usize,
     /// Tasks have ended since the last log write began, so the core must not sleep.
     pub(in crate::shard) has_unlogged: bool,
     /// The node has got a peer, so no further batch stays open. Until the core follows, it drops that peer's requests.
@@ -88,6 +88,16 @@ pub(in crate::shard) struct LocalBatches {
 }
 
 impl LocalBatches {
+    #[inline]
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Has a key's batch repeated when the engine may have room.
+    pub(super) fn stall(&mut self, hash: u128) {
+        self.stalled.push(hash);
+    }
+
     /// Whether the core stays standalone until the engine has room for its last open batches.
     pub(in crate::shard) fn delays_join(&self) -> bool {
         self.is_closing && !self.open.is_empty()
@@ -187,8 +197,7 @@ impl<D: Disk> Execution<D> {
         stored.is_pinned = fetched.is_some() && reads_string(request);
         // The block drops the batch in place; `drop` would copy it first.
         let committed = {
-            let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-            batch.source.merges = conflicts == Conflicts::Merge;
+            let mut batch = Batch::new(core, Base::Engine(conflicts), stored, &mut self.trees, &mut self.observers);
             let ran = batch.run_first(core, request, to, out);
             let engine = &*batch.source.key.engine;
             let local = &mut self.local;
@@ -301,10 +310,9 @@ impl<D: Disk> Execution<D> {
         }
         let stored = EngineKey::new(self.store.engine_mut(), key, now_ms);
         let has_run = {
-            let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-            batch.change = std::mem::take(&mut open.change);
-            batch.source.merges = open.conflicts == Conflicts::Merge;
-            batch.source.resume(open.tree.take());
+            let mut batch =
+                Batch::new(core, Base::Engine(open.conflicts), stored, &mut self.trees, &mut self.observers);
+            batch.resume(std::mem::take(&mut open.change), open.tree.take());
             batch.fullness = batch.source.key.engine.fullness();
             let has_run = !batch.has_large_edits() && batch.run(core, request, out).is_ok();
             open.change = batch.change;
@@ -358,10 +366,8 @@ impl<D: Disk> Execution<D> {
             return false;
         }
         let stored = EngineKey::new(engine, &key, core.now.unix_ms).admitted();
-        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-        batch.change = std::mem::take(&mut open.change);
-        batch.source.merges = open.conflicts == Conflicts::Merge;
-        batch.source.resume(open.tree.take());
+        let mut batch = Batch::new(core, Base::Engine(open.conflicts), stored, &mut self.trees, &mut self.observers);
+        batch.resume(std::mem::take(&mut open.change), open.tree.take());
         // A node that has joined others since may write only through them.
         let committed = match core.cluster.is_standalone().then(|| batch.commit(core, &[])) {
             None => Committed::Refused(failures::reply(Failure::Busy)),
@@ -405,8 +411,7 @@ impl<D: Disk> Execution<D> {
         let conflicts = target.policy.conflicts;
         let key = name.borrow();
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms).with_fetched(fetched);
-        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-        batch.source.merges = conflicts == Conflicts::Merge;
+        let mut batch = Batch::new(core, Base::Engine(conflicts), stored, &mut self.trees, &mut self.observers);
         batch.fullness = batch.source.key.engine.fullness();
         batch.source.is_copy = matches!(round.tasks[0].kind, TaskKind::Checkpoint);
         core.start_timing();

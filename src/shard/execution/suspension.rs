@@ -45,7 +45,7 @@ impl<D: Disk> Execution<D> {
             Missing::Record(plan) if self.readings.start(self.store.engine_mut(), &plan, Reading::Batch(hash)) => {}
             Missing::Record(_) | Missing::Room => {
                 self.tasks.of(hash).enter(BatchState::Suspended);
-                self.local.stalled.push(hash);
+                self.local.stall(hash);
             }
             Missing::Fold if round.mode == CommitMode::Paxos => {
                 // A long command lets a round of its own commit the fold.
@@ -66,7 +66,7 @@ impl<D: Disk> Execution<D> {
             }
             Missing::Memory => return self.tasks.retry(hash, round.tasks),
             Missing::Transaction => return self.escalate(core, answers, round),
-            Missing::Thread(_) => unreachable!("a long command keeps its round"),
+            Missing::Time | Missing::Thread(_) => unreachable!("a long command keeps its round"),
             Missing::Tree(open, _) => return self.wait_for_tree(core, answers, round, open),
         }
         self.tasks.put_back(hash, round.tasks);

@@ -23,6 +23,7 @@ use super::task::CommitMode;
 use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::LongPass;
 use super::{Answers, Execution};
+use crate::commands::call::Halt;
 use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
@@ -240,11 +241,8 @@ impl<D: Disk> Execution<D> {
         };
         let Some(held) = self.worker.held.take() else {
             let mut reply = Vec::new();
-            if done.finish(core, &mut reply).is_err() {
-                assert!(
-                    std::mem::take(&mut core.collections.needs_transaction),
-                    "a script without a key lacks no page"
-                );
+            if let Err(halt) = done.finish(core, &mut reply) {
+                assert_eq!(halt, Halt::NeedsTransaction, "a script without a key lacks no page");
                 return answers
                     .answer(core, done.command.to, |core, out| self.escalate_keyless(core, done.command, out));
             }

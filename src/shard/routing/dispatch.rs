@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::Routing;
 use super::gather::Gather;
 use super::mesh::RequestFlags;
-use crate::commands::call::{self, ReplyWriter, Scope};
+use crate::commands::call::{self, Halt, ReplyWriter, Scope};
 use crate::commands::client_state::{Buffers, ClientState};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Unloaded;
@@ -243,20 +243,23 @@ impl<D: Disk> Dispatch<'_, D> {
         if key.is_some() {
             return self.route_known_key(row, args, known);
         }
-        core.collections.needs_thread = false;
-        core.collections.needs_transaction = false;
         let client = &self.requester.client;
         let script = Request::new(row, client.reply_as(), client.database, 0, args);
         let mut out = Vec::new();
         let reply = ReplyWriter { out: &mut out, protocol: script.protocol };
         let scope = Scope { caller: script.asker.into(), ..core.scope(None) };
-        if call::run(row, args, &mut Unloaded, scope, reply).is_ok() {
-            self.answer_with(command, &out);
-            self.core.time_command(command, args);
-        } else if std::mem::take(&mut core.collections.needs_transaction) {
-            self.requester.answer(|to, out| self.execution.escalate_keyless(core, script.park(to), out));
-        } else {
-            self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
+        let ran = call::run(row, args, &mut Unloaded, scope, reply);
+        match core.collections.end_run(ran) {
+            Ok(_) => {
+                self.answer_with(command, &out);
+                self.core.time_command(command, args);
+            }
+            Err(Halt::NeedsTransaction) => {
+                self.requester.answer(|to, out| self.execution.escalate_keyless(core, script.park(to), out));
+            }
+            Err(Halt::NeedsThread | Halt::NotLoaded) => {
+                self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
+            }
         }
         Ok(Destination::Here)
     }

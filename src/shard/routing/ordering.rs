@@ -180,7 +180,7 @@ impl<D: Disk> Dispatch<'_, D> {
             is_writing_exec = needs.exact && row.command() == Some(Command::Exec);
         }
         let outstanding_before = self.requester.replies.outstanding();
-        let commit_waiters_before = self.commit_waiters();
+        let commit_waiters_before = self.execution.commit_waiters();
         let destination = self.dispatch(args, known);
         let is_deferred = self.requester.replies.outstanding() > outstanding_before;
         if is_deferred {
@@ -257,12 +257,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Whether a command on one key has run on the engine, and only its reply waits.
     #[inline]
     fn has_run_at_once(&self, row: &Row, commit_waiters_before: usize) -> bool {
-        matches!(row.route, Route::OneKey | Route::Script) && self.commit_waiters() > commit_waiters_before
-    }
-
-    #[inline]
-    fn commit_waiters(&self) -> usize {
-        self.execution.commits.len() + self.execution.local.commands
+        matches!(row.route, Route::OneKey | Route::Script) && self.execution.commit_waiters() > commit_waiters_before
     }
 
     /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several
@@ -270,7 +265,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// unfinished on this core.
     fn only_log_is_awaited(&self) -> bool {
         let Self { core, routing, execution, requester, .. } = self;
-        let is_quiet = execution.is_idle() && !execution.is_stalled() && execution.readings.is_empty();
+        let is_quiet = execution.is_idle() && !execution.is_stalled() && execution.disk_reads() == 0;
         let is_local = core.cluster.is_standalone() && !requester.replies.awaits_before(requester.barriers.elsewhere);
         is_local && is_quiet && !routing.has_due()
     }

@@ -18,7 +18,7 @@ fn client_reply_off_skip_on() {
         cluster
             .cores
             .iter()
-            .all(|core| core.shard.routing.gathers.is_empty() && core.shard.execution.commits.is_empty())
+            .all(|core| core.shard.routing.gathers.is_empty() && core.shard.execution.commits().is_empty())
     );
 }
 

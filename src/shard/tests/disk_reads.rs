@@ -76,10 +76,10 @@ fn later_commands_of_a_connection_wait_for_one_that_writes_what_it_reads() {
         );
         cluster.turn(0);
         assert_eq!(cluster.in_flight(), 2, "k0 is read once, k1 beside it");
-        assert_eq!(cluster.cores[0].shard.execution.queues.waiting_count(), 7);
+        assert_eq!(cluster.cores[0].shard.execution.queues().waiting_count(), 7);
         cluster.say(other, "SET k0 d; PING");
         cluster.turn(0);
-        assert_eq!(cluster.cores[0].shard.execution.queues.waiting_count(), 7, "another connection does not wait");
+        assert_eq!(cluster.cores[0].shard.execution.queues().waiting_count(), 7, "another connection does not wait");
         cluster.completions_max = 1;
         cluster.settle();
         let replies = ["$1|d|", "$1|a|", "$1|a|", ":1|", "$1|b|", "$-1|", ":0|", "+OK|", "$2|v1|"];
@@ -87,7 +87,7 @@ fn later_commands_of_a_connection_wait_for_one_that_writes_what_it_reads() {
         assert_eq!(cluster.replies(other), ["+OK|", "+PONG|"]);
         cluster.expect(client, "GET k0", &["$2|cc|"]);
         assert!(
-            cluster.cores[0].shard.execution.queues.is_empty() && cluster.cores[0].shard.execution.readings.is_empty()
+            cluster.cores[0].shard.execution.queues().is_empty() && cluster.cores[0].shard.execution.disk_reads() == 0
         );
     }
 }
@@ -137,7 +137,7 @@ fn an_unreadable_record_is_an_error_of_its_command_only() {
         assert_eq!(replies[1..], expected[..]);
     }
     assert_eq!(cluster.cores[0].disk.injected().failed_calls, 2);
-    assert!(cluster.cores[0].shard.execution.queues.is_empty());
+    assert!(cluster.cores[0].shard.execution.queues().is_empty());
 }
 
 #[test]

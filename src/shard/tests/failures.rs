@@ -229,13 +229,11 @@ fn faults_and_departures_leave_nobody_without_a_reply() {
             let shard = &core.shard;
             assert!(
                 shard.routing.gathers.is_empty()
-                    && shard.execution.readings.is_empty()
-                    && shard.execution.queues.is_empty()
+                    && shard.execution.disk_reads() == 0
+                    && shard.execution.queues().is_empty()
             );
             assert!(
-                shard.execution.commits.is_empty()
-                    && shard.execution.stalled.is_empty()
-                    && shard.execution.scans.is_empty()
+                shard.execution.commits().is_empty() && !shard.execution.is_stalled() && !shard.execution.has_scans()
             );
         }
     }

@@ -114,7 +114,7 @@ fn replies_are_counted_and_bounded() {
     cluster.say(client, &"SET k v;".repeat(count));
     cluster.turns(0, 20);
     assert_eq!(
-        cluster.cores[0].shard.execution.commits.len(),
+        cluster.cores[0].shard.execution.commits().len(),
         crate::limits::SESSION_OUTSTANDING_MAX,
         "the rest waits unparsed"
     );

@@ -23,12 +23,16 @@ struct ExpectedWrite {
 pub(super) struct NoloopWrites {
     writes: KeyMap<ExpectedWrite>,
     /// The reports that have waited, with their final cause.
-    pub(super) released: Vec<Report>,
+    released: Vec<Report>,
 }
 
 impl NoloopWrites {
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty()
+    }
+
+    pub(super) fn take_released(&mut self) -> Vec<Report> {
+        std::mem::take(&mut self.released)
     }
 
     pub(super) fn expect_write(&mut self, client: u64, hash: u128, since_us: u64) {

@@ -202,7 +202,7 @@ impl Tracker {
 
     /// Handles the reports of this core's reporter, and those that have waited for a NOLOOP write.
     pub(super) fn on_local_reports(&mut self, core: &Core, reports: Vec<Report>) {
-        let mut due = std::mem::take(&mut self.noloop.released);
+        let mut due = self.noloop.take_released();
         due.extend(reports.into_iter().filter_map(|report| self.noloop.attribute(report)));
         for report in due {
             self.on_report(core, report);
