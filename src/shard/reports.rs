@@ -26,7 +26,7 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::Spans { trace }) => Report::Spans(core.tracer.end(trace)),
                 Ok(Question::Events) => events::report(),
                 Ok(Question::Resources) => resources::report(node, core.now.unix_ms),
-                Ok(Question::Key) => return execution.inspect(core, request.args[2], to),
+                Ok(Question::Key) => return execution.inspect(core, request.args[2], to, out),
                 Err(_) => {
                     writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;

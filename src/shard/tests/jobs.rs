@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::{Cluster, STOPWATCH_NS};
 use crate::commands::table;
 use crate::shard::execution::request::Request;
-use crate::shard::jobs::Jobs;
 use crate::shard::jobs::io::{Gathered, Io, Part};
+use crate::shard::jobs::{Concurrent, Jobs};
 
 /// What the jobs of a test have done, in order.
 #[derive(Clone, Default)]
@@ -165,4 +165,46 @@ fn replies_keep_the_time_at_which_they_came() {
     core.answer_job(sender, Vec::new());
     node.turn(0);
     assert_eq!(log.take(), [came_us.to_string()]);
+}
+
+#[test]
+fn a_job_may_learn_that_its_sender_was_dropped() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    let (sender, receiver) = jobs(&mut node).io().channel::<u8>();
+    spawn(&mut node, &log, async |_, log| log.add(format!("{:?}", receiver.unless_dropped().await)));
+    node.turn(0);
+    assert!(log.take().is_empty());
+    drop(sender);
+    node.turn(0);
+    assert_eq!(log.take(), ["None"]);
+}
+
+#[test]
+#[should_panic(expected = "the core answers every call")]
+fn a_call_without_an_answer_is_a_bug() {
+    let mut node = Cluster::new(1, 0);
+    let (_, receiver) = jobs(&mut node).io().channel::<u8>();
+    spawn(&mut node, &Log::default(), async |_, log| log.add(receiver.await));
+    node.turn(0);
+}
+
+#[test]
+fn concurrent_work_ends_in_the_order_of_its_results() {
+    let mut node = Cluster::new(1, 0);
+    let log = Log::default();
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..3).map(|_| jobs(&mut node).io().channel::<usize>()).unzip();
+    spawn(&mut node, &log, async |_, log| {
+        let mut work = Concurrent::new();
+        receivers.into_iter().for_each(|receiver| work.push(receiver));
+        while let Some(number) = work.next().await {
+            log.add(number);
+        }
+    });
+    for (number, sender) in senders.into_iter().enumerate().rev() {
+        sender.send(number);
+        node.turn(0);
+        assert_eq!(log.take(), [number.to_string()]);
+    }
+    assert!(jobs(&mut node).is_empty());
 }
