@@ -65,6 +65,9 @@ pub(super) fn begin(io: Io, reply_as: (Protocol, ClientOptions), database: Datab
 /// `pairs` has the values by their keys' stored names.
 async fn set_all(io: Io, reply_as: (Protocol, ClientOptions), pairs: BTreeMap<Vec<u8>, Vec<u8>>) -> JobResult {
     let run = async |units: Vec<Unit>| {
+        if units.is_empty() {
+            return Vec::new();
+        }
         let mut parts = Vec::new();
         for unit in &units {
             let args = unit.arguments();
