@@ -11,11 +11,13 @@ use annulus_cluster::control_plane::users::USERS_SINCE_VERSION;
 use annulus_cluster::placement::route::Routes;
 use annulus_object::keyspace::Keyspace;
 
+use super::cluster::Cluster;
 use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId};
 use super::run::{Run, RunMode};
 use super::session::{Pacer, Session};
 use super::store::{LONG_RETRY, SHORT_RETRY, Store};
 use super::{BackupError, retention, target, unix_ms};
+use crate::client::Pipeline;
 use crate::commands::acl;
 use crate::commands::admin::keyspaces;
 use crate::config::backup::Target;
@@ -154,6 +156,12 @@ fn member_since_ms(node: &Node) -> Option<u64> {
     created.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 
+/// Brings this node's users and function libraries up to date: a majority without it may have acknowledged a change.
+/// Both are in one table, which FUNCTION LIST reads from a majority if one answers. No library has an empty name.
+fn read_users_of_majority(session: &mut Session<'_>) -> Result<(), BackupError> {
+    session.ask(&Pipeline::of(&[b"FUNCTION", b"LIST", b"LIBRARYNAME", b""])).map(drop)
+}
+
 fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, BackupError> {
     if let Some(old) = node.view.get().older_than(SINCE_VERSION.into()) {
         return Err(BackupError::Refused(format!("a backup needs a newer version on node {old}: upgrade it")));
@@ -171,9 +179,12 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, Backup
     if mode != RunMode::Forced {
         target::check_mounted(&node.config, store)?;
     }
-    let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     let pacer = Pacer::new(Instant::now());
-    run.check_origin(&mut Session::new(node, id, &pacer), member_since_ms(node))?;
+    let mut session = Session::new(node, id, &pacer);
+    read_users_of_majority(&mut session)?;
+    let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
+    run.check_origin(&mut session, member_since_ms(node))?;
+    drop(session);
     let work = || {
         // A failure only leaves the thread at the priority of the cores.
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);

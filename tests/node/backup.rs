@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use rustix::process::Signal;
 use support::directory::{Directory, files_below};
 use support::figures::{Figures, fields};
 use support::node::{Node, Options, binary};
@@ -158,6 +159,30 @@ fn a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five() {
     std::fs::write(&server.credentials, "aws_access_key_id = id\naws_secret_access_key = a-wrong-secret\n").unwrap();
     let error = fails(five.places[0].port, &restore);
     assert!(error.contains("403") && !error.contains("a-wrong-secret"), "{error}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_run_has_the_users_that_a_majority_without_its_node_has_acknowledged() {
+    let directory = Directory::new("backup-users");
+    let place = directory.path().display().to_string();
+    let flags = format!("--backup-to {place} --backup-every never");
+    let mut cluster = Cluster::start_with("users", 3, |options, cluster| with_flags(options, cluster.path(), &flags));
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    let mut late = cluster.client(2);
+    for round in 0..5 {
+        // The node finds the change and the command at the same moment.
+        cluster.node(2).signal(Signal::STOP);
+        ask(&mut cluster.client(0), &format!("ACL SETUSER user{round} on >password"));
+        late.send(b"DYN.ADMIN BACKUP NOW\r\n").unwrap();
+        cluster.node(2).signal(Signal::CONT);
+        assert_eq!(late.read_reply().unwrap().error(), None);
+
+        let target = Directory::new("backup-users-restored");
+        let restored = start(&target, "data", "");
+        succeeds(restored.port, &format!("import --backup {place}"));
+        ask(&mut restored.client(), &format!("AUTH user{round} password"));
+    }
 }
 
 #[test]
