@@ -133,6 +133,7 @@ async fn take_cut<D: Disk>(io: &ExecutionIo<D>, directory: &Path, findings: &mut
         findings.unverified.extend(hint_barrier::await_handoffs(io).await);
         findings.unverified.extend(intent_barrier::await_cleanups(io).await?);
     }
+    check_running(&io.view())?;
     let directory = directory.to_string_lossy().into_owned();
     let (sender, end) = io.channel();
     let begun = io.with(move |execution, core| {
