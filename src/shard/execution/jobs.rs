@@ -86,7 +86,7 @@ impl<D: Disk> ExecutionIo<D> {
         record.unless_dropped().await
     }
 
-    /// Reads a page, an anchor or an owner from its replicas.
+    /// Reads a record of a tree from its replicas.
     pub(super) fn read_record(&self, key: OwnedKey, readers: Readers) -> Receiver<RecordRead> {
         self.request(move |execution, _, read| execution.trees.records.read(key, readers, Requester::JobRead(read)))
     }

@@ -226,9 +226,9 @@ impl Transactions {
         self.locks.keys.contains_key(&hash) || self.reads.rereads_key(hash)
     }
 
-    /// Whether a batch holds a key with this tree. It may write the root again, even if the stored one has expired.
-    pub(in crate::shard::execution) fn holds_tree(&self, hash: u128, tree: TreeId) -> bool {
-        self.locks.keys.get(&hash).and_then(|key| key.held.as_ref()?.lent_tree) == Some(tree)
+    /// The tree of a key that a batch holds. The batch may write the root again, even if the stored one has expired.
+    pub(in crate::shard::execution) fn lent_tree(&self, hash: u128) -> Option<TreeId> {
+        self.locks.keys.get(&hash)?.held.as_ref()?.lent_tree
     }
 
     pub(super) fn refuse_lock(&mut self, batch: BatchRef, key: &Key<'_>, refusal: Refusal) {

@@ -12,7 +12,7 @@ use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::data_plane::event::{Event, Get, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, Engine, Found, Key, Need, Refusal};
-use annulus_object::value::tree::{Anchor, PageId, PageWrite, page_version};
+use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
@@ -65,6 +65,8 @@ pub(in crate::shard::execution) enum Requester {
     /// With the hash of the owner.
     Fetch(u128, PageId),
     Checkpoint(CheckpointId),
+    /// The sweeper's read of an owner. It gets `None` if the read fails.
+    Owner(Sender<Option<OwnerRead>>),
     JobRead(Sender<RecordRead>),
     JobWrite(Sender<Option<Clock>>),
 }
@@ -75,6 +77,15 @@ pub(in crate::shard::execution) struct RecordRead {
     pub(super) readers: Readers,
     /// `None` if too few of those replicas have answered.
     pub(super) object: Option<Vec<u8>>,
+}
+
+/// An owner at the moment when its read was answered. Commands may change it before the job that has asked runs again.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct OwnerRead {
+    pub(super) object: Vec<u8>,
+    pub(super) unix_ms: u64,
+    /// The tree whose root a transaction could still write, even if the stored one had expired.
+    pub(super) lent_tree: Option<TreeId>,
 }
 
 /// The root that a page or an anchor is written for.
@@ -352,7 +363,7 @@ impl<D: Disk> Execution<D> {
                         self.trees.on_checkpoint_write(core, self.store.engine(), &mut self.tasks, id, clock.is_some())
                     }
                     Requester::JobWrite(job) => job.send(clock),
-                    Requester::Fetch(..) | Requester::JobRead(_) => unreachable!("it only reads"),
+                    Requester::Fetch(..) | Requester::Owner(_) | Requester::JobRead(_) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
                 if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_standalone() {
@@ -423,6 +434,11 @@ impl<D: Disk> Execution<D> {
             Requester::Fetch(hash, id) => {
                 self.on_page_read(core, (hash, id), (&operation.key.borrow(), readers), object)
             }
+            Requester::Owner(job) => job.send(object.map(|object| OwnerRead {
+                object: object.to_vec(),
+                unix_ms: core.now.unix_ms,
+                lent_tree: self.transactions.lent_tree(operation.key.hash),
+            })),
             Requester::JobRead(job) => job.send(RecordRead { readers, object: object.map(<[u8]>::to_vec) }),
             Requester::Checkpoint(_) | Requester::JobWrite(_) => unreachable!("it only writes"),
         }

@@ -53,26 +53,38 @@ async fn check_owner<D: Disk>(io: &ExecutionIo<D>, sweep: &mut Sweep) {
     sweep.live = None;
     let before = sweep.clone();
     let clock = io.with(move |execution, core| before.owner_clock(core, execution.engine())).await;
-    let Some(object) = io.read_record(sweep.owner.clone(), Readers::One).await.object else { return };
-    let core = io.view();
-    let object = ReadObject::new(&object, core.unix_ms);
+    let owner = sweep.owner.clone();
+    let read =
+        io.request(|execution, _, read| execution.trees.records.read(owner, Readers::One, Requester::Owner(read)));
+    let Some(read) = read.await else { return };
+    let is_standalone = io.view().cluster.is_standalone();
+    let object = ReadObject::new(&read.object, read.unix_ms);
     let is_shown = object.shown().is_some_and(|shown| is_root_of(sweep.tree, &shown));
     // No round removes a root that another sibling hides on a standalone node.
-    let is_hidden = core.cluster.is_standalone()
-        && object.siblings().any(|sibling| sibling.is_live(core.unix_ms) && is_root_of(sweep.tree, &sibling));
+    let is_hidden = is_standalone
+        && object.siblings().any(|sibling| sibling.is_live(read.unix_ms) && is_root_of(sweep.tree, &sibling));
     if is_shown || is_hidden {
         tend(io, sweep, &object, clock).await;
-    } else if core.cluster.is_standalone() {
-        sweep.fences = if commit_owner(io, sweep).await { sweep.fences + 1 } else { 0 };
-    } else if mutated(Mutation::SweepWithoutFence)
-        || io.run_task(sweep.owner.clone(), TaskKind::Fence(sweep.tree)).await
-    {
+    } else if is_standalone {
+        let is_fenced = read.lent_tree != Some(sweep.tree) && commit_owner(io, sweep.owner.clone()).await;
+        sweep.fences = if is_fenced { sweep.fences + 1 } else { 0 };
+    } else if fence(io, sweep).await {
         let now_us = io.view().now_us();
         if now_us >= sweep.fenced_us + CYCLE_US {
             sweep.fenced_us = now_us;
             sweep.fences += 1;
         }
     }
+}
+
+/// Commits the owner's state in a CASPaxos round. Returns whether that state lacks the tree.
+async fn fence<D: Disk>(io: &ExecutionIo<D>, sweep: &Sweep) -> bool {
+    if mutated(Mutation::SweepWithoutFence) {
+        return true;
+    }
+    // Without a majority the task would wait for its timeout, and the visits of other partitions behind it.
+    io.view().cluster.has_acceptors(sweep.owner.partition)
+        && io.run_task(sweep.owner.clone(), TaskKind::Fence(sweep.tree)).await
 }
 
 /// Has a live tree's long redo log shortened, and some of its expired fields removed.
@@ -95,13 +107,9 @@ async fn tend<D: Disk>(io: &ExecutionIo<D>, sweep: &mut Sweep, object: &ReadObje
     }
 }
 
-/// The fence of a standalone node. Returns whether the owner's state is durable, and no transaction holds its tree.
-async fn commit_owner<D: Disk>(io: &ExecutionIo<D>, sweep: &Sweep) -> bool {
-    let Sweep { tree, owner, .. } = sweep.clone();
+/// The fence of a standalone node. Returns whether the owner's state is durable.
+async fn commit_owner<D: Disk>(io: &ExecutionIo<D>, owner: OwnedKey) -> bool {
     let committed = io.request(move |execution, _, result| {
-        if execution.transactions.holds_tree(owner.hash, tree) {
-            return result.send(None);
-        }
         let commit = execution.engine_mut().hurry_commit(&owner.borrow());
         execution.trees.records.await_commit(commit, Requester::JobWrite(result));
     });

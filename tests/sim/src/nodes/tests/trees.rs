@@ -133,6 +133,33 @@ fn the_sweeper_keeps_a_tree_whose_delete_in_doubt_loses() {
     assert_catches(sweep_beside_delete_in_doubt, Mutation::SweepWithoutFence, TORN);
 }
 
+/// One node sweeps two partitions, and one of them has many dead trees and no majority.
+#[test]
+#[ignore = "slow"]
+fn dead_trees_without_a_majority_do_not_delay_the_sweep_of_others() -> Outcome {
+    const STUCK_TREES: usize = 600;
+    let shape = Shape { founders: 4, machines: 4, partitions: 64, ..three_nodes() };
+    let (mut world, [sweeper, second, third]) = World::founded(shape, "k")?;
+    let fourth = (0..4).find(|node| ![sweeper, second, third].contains(node)).expect("one node is no replica");
+    let mut keys = (0..1000).map(|number| format!("other{number}"));
+    let has_majority = |replicas: Vec<usize>| replicas[0] == sweeper && replicas.contains(&fourth);
+    let other = keys.find(|key| has_majority(world.replicas_of(key))).expect("the ring has such a partition");
+    let stuck: Vec<String> = (0..STUCK_TREES).map(|number| format!("{{k}}{number}")).collect();
+    for key in stuck.iter().chain([&other]) {
+        world.write_pages(sweeper, &with_elements(&format!("RPUSH {key}"), 0..100))?;
+    }
+    world.script(sweeper, &format!("DEL {}", stuck.join(" ")))?;
+    world.stop(second, LASTING);
+    world.stop(third, LASTING);
+    world.run_to_true_liveness();
+    let freed_before = world.node(sweeper).metrics.sum(Metric::PagesFreed);
+    world.script(sweeper, &format!("DEL {other}"))?;
+    // Two fences and a pass over the pages take three cycles of two seconds.
+    world.run_for(10 * SECOND);
+    assert!(world.node(sweeper).metrics.sum(Metric::PagesFreed) > freed_before);
+    Ok(())
+}
+
 /// The anchors are older than the flush marker, and many pages are newer.
 fn flush_during_checkpoint() -> Outcome {
     let (mut world, _, replica) = slow_checkpoints(4, 100 * MILLISECOND)?;
