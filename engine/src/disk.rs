@@ -105,6 +105,10 @@ pub trait Disk: Clone + 'static {
     async fn remove(&self, path: &str) -> Result<(), DiskError>;
     /// Removes files in order, stopping at the first failure. Missing files are skipped.
     async fn remove_many(&self, paths: Vec<String>) -> Result<(), DiskError>;
+    /// Drops open files. The last close of a removed file frees its blocks, which a disk may do outside the event loop.
+    async fn close_many(&self, files: Vec<Self::File>) {
+        drop(files);
+    }
     /// Creates a hard link; `to` must not exist.
     async fn link(&self, from: &str, to: &str) -> Result<(), DiskError>;
     /// Removes an empty directory.

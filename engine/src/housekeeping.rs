@@ -89,6 +89,7 @@ impl<D: Disk> Engine<D> {
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         self.admission.tick(self.now_us, now_ms);
         self.tend_ordered_indexes();
+        self.tick_view();
         if self.is_memory() {
             self.evict_on_tick();
             return self.release_transfers();
@@ -260,6 +261,7 @@ impl<D: Disk> Engine<D> {
                 segment.live == 0 && segment.state == SegmentState::Passed,
                 "nothing counts in a segment that is reused"
             );
+            let is_kept_by_view = self.view.keeps_segment(file, segment.sequence);
             self.wal.instances[instance].passed.pop_front();
             let is_within_budget = self.is_log_within_budget(instance);
             let log = &mut self.wal.instances[instance];
@@ -267,7 +269,7 @@ impl<D: Disk> Engine<D> {
             let right_size = self.wal.segments.get(file).bytes == self.config.segment_bytes(number);
             // Within the budget, keep the segment: a new one would be written twice (zeros, then data).
             let is_wanted = log.spares.len() < self.config.limits.spare_segments || is_within_budget;
-            if right_size && is_wanted {
+            if right_size && is_wanted && !is_kept_by_view {
                 self.disk_state.is_full = false;
                 self.disk_state.wants_room[instance] = false;
                 let segment = self.wal.segments.get_mut(file);
@@ -366,6 +368,7 @@ impl<D: Disk> Engine<D> {
             }
             Done::Snapshot(done) => self.on_snapshot_step(done),
             Done::HintWatermark(result) => self.gc.hint_watermark.on_stored(self.config.core, result),
+            Done::Closed => {}
             Done::Removed { path, result } => {
                 if let Err(error) = result {
                     tracing::warn!(core = self.config.core, segment = %path, %error, "an unused log segment cannot be removed");

@@ -17,9 +17,11 @@
 
 mod admission;
 mod base;
+mod bugs;
 mod compaction;
 mod compat;
 mod config;
+mod cut;
 pub mod disk;
 mod engine;
 mod error;
@@ -49,9 +51,11 @@ mod work;
 mod write;
 
 pub use admission::AdmissionStatus;
+pub use bugs::DELIBERATE_BUGS;
 pub use compaction::TakeError;
 pub use compat::*;
 pub use config::{Config, Durability, layout_directory, log_directory};
+pub use cut::{CutId, Cuts, ViewLost};
 pub use disk::buffer::AlignedBuffer;
 pub use disk::{Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
 pub use engine::{Engine, Event, Key, keyed_hash};

@@ -66,6 +66,8 @@ pub(crate) struct Reading<F> {
     next: u64,
     end: u64,
     began_us: u64,
+    /// The store has removed the file, which only the view of a cut had kept.
+    is_of_removed_file: bool,
 }
 
 /// The caches of a store with files.
@@ -243,7 +245,7 @@ impl<D: Disk> Engine<D> {
 
     /// A key's index entry, unless the index shows the key as deleted, expired or flushed.
     #[inline(always)]
-    fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
+    pub(crate) fn visible(&self, partition: u16, hash: IndexHash, now_ms: u64) -> Option<Entry> {
         let entry = self.keydir.index.get(partition, hash)?;
         let hides = entry.is_tombstone() || self.keydir.has_expired(partition, &entry, now_ms);
         let is_gone =
@@ -321,35 +323,47 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Starts a disk read, which completes with [`Event::Read`]. Returns `false` if too many reads are in flight: retry
-    /// later. If the plan's segment has been reused, the key's current record is read instead.
+    /// later. If the plan's file is gone and no view of a cut has kept it, the key's current record is read instead.
     pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {
         if self.reads.len() >= self.config.limits.reads_max {
             return false;
         }
-        let Some(plan) = self.current_plan(plan) else {
+        let is_file_gone = self.file_use(plan.partition, plan.file) != Some(plan.file_use);
+        let removed_file = if is_file_gone { self.view.kept_file(plan).cloned() } else { None };
+        let is_of_removed_file = removed_file.is_some();
+        let plan = if is_file_gone && !is_of_removed_file { self.current_plan(plan) } else { Some(plan.clone()) };
+        let Some(plan) = plan else {
             self.events.push_back(Event::Read { token, result: Err(ReadError::Gone) });
             return true;
         };
-        let (file, bytes) = self.pin(&plan);
+        let (file, bytes) = removed_file.unwrap_or_else(|| self.pin(&plan));
         let start = plan.offset & !4095;
         assert!(start < bytes, "the index names records that were read or written");
         let end = (plan.offset + plan.bytes as u64).next_multiple_of(4096).min(bytes);
         let began_us = self.now_us;
         self.reading_bytes += plan.bytes;
-        let number = self.reads.insert(Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us });
+        let reading = Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us, is_of_removed_file };
+        let number = self.reads.insert(reading);
         self.counts.disk_reads += 1;
         self.read_part(number);
         true
     }
 
-    /// Returns a plan's file and its length. Pins a log segment, so that it is not reused during the read.
+    /// As [`Engine::file_to_read`]. Pins a log segment, so that it is not reused during the read.
     fn pin(&mut self, plan: &ReadPlan) -> (D::File, u64) {
+        if plan.file < Place::LOG_FILES {
+            self.wal.segments.get_mut(plan.file).pins += 1;
+        }
+        self.file_to_read(plan)
+    }
+
+    /// Returns the file of a current plan, and its length.
+    pub(crate) fn file_to_read(&self, plan: &ReadPlan) -> (D::File, u64) {
         if plan.file >= Place::LOG_FILES {
             let file = self.partition_files.set(plan.partition).file(plan.file);
             return (file.file.clone(), file.bytes);
         }
-        let segment = self.wal.segments.get_mut(plan.file);
-        segment.pins += 1;
+        let segment = self.wal.segments.get(plan.file);
         (segment.file.clone(), segment.bytes)
     }
 
@@ -358,11 +372,8 @@ impl<D: Disk> Engine<D> {
         plan(&self.wal.segments, &self.partition_files, partition, entry)
     }
 
-    /// Returns `old` unless its file has been reused or replaced; then a plan for the key's current record.
+    /// A plan for the current record of a key whose old file has been reused or replaced.
     fn current_plan(&self, old: &ReadPlan) -> Option<ReadPlan> {
-        if self.file_use(old.partition, old.file) == Some(old.file_use) {
-            return Some(old.clone());
-        }
         let entry = self.keydir.index.get(old.partition, old.hash).filter(|entry| !entry.is_only_tombstone())?;
         Some(self.plan(old.partition, &entry))
     }
@@ -394,7 +405,7 @@ impl<D: Disk> Engine<D> {
         let reading = self.reads.remove(number).expect("it is there");
         self.reading_bytes -= reading.plan.bytes;
         self.admission.note(Wait::Read, self.now_us.saturating_sub(reading.began_us));
-        if reading.plan.file < Place::LOG_FILES {
+        if reading.plan.file < Place::LOG_FILES && !reading.is_of_removed_file {
             let segment = self.wal.segments.get_mut(reading.plan.file);
             assert_eq!(segment.sequence, reading.plan.file_use, "a segment is not used anew while it is read");
             segment.pins -= 1;
@@ -404,7 +415,9 @@ impl<D: Disk> Engine<D> {
             Ok(()) if reading.bytes.is_empty() => self.check(&reading.plan, completion.buffer.as_slice()),
             Ok(()) => self.check(&reading.plan, &reading.bytes),
         };
-        self.note_read(&reading.plan, result.as_ref().err());
+        if !reading.is_of_removed_file {
+            self.note_read(&reading.plan, result.as_ref().err());
+        }
         self.events.push_back(Event::Read { token: reading.token, result });
     }
 

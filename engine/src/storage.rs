@@ -66,6 +66,7 @@ impl<D: Disk> Engine<D> {
     ) -> Option<Commit> {
         match destination {
             Destination::Memory => {
+                self.save_before_write(key);
                 // The entry of a rewrite in a cache needs a flag.
                 let old = presence.entry.filter(|_| fields.value_dot.is_none() || !self.evicts());
                 // So does an empty collection, before and after.
@@ -97,6 +98,7 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         if let Some(record) = rewrite(&self.record_in_memory(partition, entry, None)) {
+            self.save_before_removal(partition, entry.hash);
             self.enter_in_memory(partition, record);
         }
         true
@@ -192,6 +194,7 @@ impl<D: Disk> Engine<D> {
 
     /// Removes a key from the key directory, and releases its record.
     pub(crate) fn remove_entry(&mut self, partition: u16, hash: IndexHash) {
+        self.save_before_removal(partition, hash);
         let entry = self.keydir.remove(partition, hash);
         self.release_record(partition, &entry);
     }

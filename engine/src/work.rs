@@ -25,6 +25,8 @@ pub(crate) enum WorkKind<D: Disk> {
     Remove {
         path: String,
     },
+    /// Files that may have been removed while they were open.
+    Close(Vec<D::File>),
     Compact(CompactionStep<D::File>),
     Scrub {
         fetch: Fetch<D::File>,
@@ -49,7 +51,11 @@ impl<D: Disk> WorkKind<D> {
             Self::Compact(_) => Some(Task::Compaction),
             Self::Transfer(..) => Some(Task::Transfer),
             Self::Scrub { .. } => Some(Task::Scrub),
-            Self::Prepare { .. } | Self::Remove { .. } | Self::Snapshot { .. } | Self::HintWatermark { .. } => None,
+            Self::Prepare { .. }
+            | Self::Remove { .. }
+            | Self::Close(_)
+            | Self::Snapshot { .. }
+            | Self::HintWatermark { .. } => None,
         }
     }
 }
@@ -60,6 +66,7 @@ pub struct WorkDone<D: Disk>(pub(crate) Done<D>);
 pub(crate) enum Done<D: Disk> {
     Prepared { instance: u8, path: String, bytes: u64, result: Result<D::File, WorkError> },
     Removed { path: String, result: Result<(), DiskError> },
+    Closed,
     Compacted(CompactionStepDone<D::File>),
     Scrubbed(Fetched),
     Transferred(Box<Transfer<D::File>>, Vec<Fetched>),
@@ -90,6 +97,10 @@ impl<D: Disk> Work<D> {
             WorkKind::Remove { path } => {
                 let result = remove(&disk, &path).await;
                 Done::Removed { path, result }
+            }
+            WorkKind::Close(files) => {
+                disk.close_many(files).await;
+                Done::Closed
             }
             WorkKind::Compact(step) => Done::Compacted(step.run(&disk).await),
             WorkKind::Scrub { fetch, probe } => Done::Scrubbed(fetch.run_after_probe(probe).await),

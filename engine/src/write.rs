@@ -32,6 +32,7 @@ use annulus_object::{CONTEXT_ENTRIES_MAX, Clock, Context, Database, Dot, ObjectV
 
 use crate::Refusal;
 use crate::config::Durability;
+use crate::cut::ViewLost;
 use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, File, OperationId};
 use crate::engine::{Engine, Key};
@@ -208,6 +209,7 @@ impl<D: Disk> Engine<D> {
             check: SpaceCheck::Required,
             original: None,
         };
+        self.view.lose(ViewLost::FlushAll);
         if self.is_memory() {
             self.keydir.index.clear();
             self.keydir.side.clear();
@@ -420,6 +422,7 @@ impl<D: Disk> Engine<D> {
     /// Makes a record visible as its key's newest.
     #[inline(always)]
     fn add_pending(&mut self, key: &Key<'_>, record: Rc<[u8]>, commit: Commit, counted: &KeyPresence) {
+        self.save_before_write(key);
         self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
         let bytes = record.len();
         let view = RecordRef::checked_before(&record);

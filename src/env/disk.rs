@@ -338,6 +338,26 @@ impl Disk for RingDisk {
         self.remove_files(paths, is_gone).await
     }
 
+    async fn close_many(&self, files: Vec<RingFile>) {
+        // The helper opens each file once more, and so gets its last close: see `remove_files`.
+        let descriptors: BTreeSet<_> = files.iter().filter_map(RingFile::descriptor).collect();
+        let reopened = blocking(&self.helper, "reopen", move |_| {
+            descriptors
+                .iter()
+                .map(|fd| std::fs::File::open(format!("/proc/self/fd/{fd}")))
+                .collect::<io::Result<Vec<_>>>()
+        });
+        let reopened = reopened.await;
+        drop(files);
+        glommio::timer::sleep(limits::BACKGROUND_SLEEP).await;
+        let closed = blocking(&self.helper, "close", move |_| {
+            drop(reopened);
+            Ok(())
+        });
+        // After a failure the core has closed the files itself.
+        let _ = closed.await;
+    }
+
     async fn link(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let from = self.path(from);
         self.blocking_at(to, "link", move |to| std::fs::hard_link(from, to)).await
@@ -406,6 +426,10 @@ enum Backing {
 }
 
 impl RingFile {
+    fn descriptor(&self) -> Option<RawFd> {
+        if let Backing::Data(file) = &self.backing { Some(file.as_raw_fd()) } else { None }
+    }
+
     fn start(&self, operation: OperationId, offset: u64, buffer: AlignedBuffer, skip: usize, writes: bool) {
         assert!(
             offset.is_multiple_of(4096) && (buffer.len() - skip).is_multiple_of(4096) && skip.is_multiple_of(4096),

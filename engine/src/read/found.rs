@@ -19,7 +19,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub(super) fn new(bytes: Rc<[u8]>) -> Self {
+    pub(crate) fn new(bytes: Rc<[u8]>) -> Self {
         Self { bytes, place: None }
     }
 
@@ -66,6 +66,13 @@ pub struct ReadPlan {
     pub(crate) partition: u16,
 }
 
+impl ReadPlan {
+    /// The number and the generation of its file.
+    pub(crate) fn file_and_use(&self) -> (u16, u64) {
+        (self.file, self.file_use)
+    }
+}
+
 /// The result of a lookup without I/O.
 #[derive(Debug)]
 pub enum Found<'a> {
@@ -102,12 +109,22 @@ pub struct Description {
 }
 
 /// One key of a scan.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum ScanEntry {
     /// Its record.
     InMemory(Rc<Record>),
     /// Where to read its record.
     OnDisk(ReadPlan),
+}
+
+impl ScanEntry {
+    /// The size of its record, or a little more.
+    pub(crate) fn record_bytes(&self) -> usize {
+        match self {
+            Self::InMemory(record) => record.bytes.len(),
+            Self::OnDisk(plan) => plan.bytes,
+        }
+    }
 }
 
 /// One batch of a scan.

@@ -144,7 +144,7 @@ impl<D: Disk> Engine<D> {
         is_listed.then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
     }
 
-    fn is_listed(&self, pending: &RecordRef<'_>, now_ms: u64) -> bool {
+    pub(crate) fn is_listed(&self, pending: &RecordRef<'_>, now_ms: u64) -> bool {
         pending.is_shown(now_ms) && !self.flush_all.hides(pending.dot().clock)
     }
 

@@ -12,6 +12,7 @@ use annulus_object::Clock;
 
 use crate::admission::Wait;
 use crate::compaction::weight;
+use crate::cut::ViewLost;
 use crate::disk::{Completion, Disk};
 use crate::engine::{Engine, Event};
 use crate::format::frame::frame_bytes;
@@ -266,6 +267,7 @@ impl<D: Disk> Engine<D> {
 
     /// Makes the writes of a failed frame invisible, and reports the failure.
     pub(crate) fn roll_back_frame(&mut self, commit: Commit, payload: &[u8], records: u32) {
+        self.view.lose(ViewLost::FailedWrite);
         // The failed write may have replaced an acknowledged one in `pending`.
         self.enter_durable();
         let mut offset = 0;

@@ -245,6 +245,7 @@ impl<D: Disk> Engine<D> {
         let is_pending = self.pending.get(key.hash).is_some_and(|write| write.view().dot() >= record.dot());
         if !is_pending && !self.has_stored(&record) {
             let counted = self.counted(&key, self.now_ms);
+            self.save_before_write(&key);
             self.pending.table.remove_if(key.hash, |_| true);
             self.add_pending(&key, Rc::clone(bytes), UNLOGGED, &counted);
         }

@@ -9,6 +9,7 @@ mod admission;
 mod anti_entropy;
 mod crash_images;
 mod crash_rules;
+mod cuts;
 mod damage;
 mod databases;
 mod eviction;

@@ -317,7 +317,7 @@ impl Node {
         panic!("a read never ends");
     }
 
-    fn finish_read(&mut self, token: u64) -> Result<Rc<Record>, ReadError> {
+    pub(crate) fn finish_read(&mut self, token: u64) -> Result<Rc<Record>, ReadError> {
         for _ in 0..1000 {
             if let Some(result) = self.turn(1).into_iter().find(|(ended, _)| *ended == token) {
                 return result.1;

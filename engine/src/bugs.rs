@@ -1,0 +1,15 @@
+//! The deliberate bugs in this crate's code. A test switches one on to show that it would notice the mistake.
+
+use annulus_object::mutation::Bug;
+
+/// A write does not save its key's state for a cut, so the reader gets the later one.
+pub(crate) const VIEW_SAVES_NOTHING: Bug = Bug::new("view-saves-nothing");
+
+/// A log segment is reused although the view of a cut has records in it.
+pub(crate) const KEPT_SEGMENT_REUSED: Bug = Bug::new("kept-segment-reused");
+
+/// The view of a cut outlasts a FLUSHALL, so it lacks the keys that it had not saved.
+pub(crate) const VIEW_OUTLASTS_FLUSH: Bug = Bug::new("view-outlasts-flush");
+
+/// The deliberate bugs of this crate that are no variants of `Mutation`.
+pub const DELIBERATE_BUGS: &[Bug] = &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH];

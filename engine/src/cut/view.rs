@@ -1,0 +1,321 @@
+//! A core's view of a cut: its keys as they were at that moment, kept by copy-on-write.
+//!
+//! Before a key first changes or goes, the view saves its state. It shares or copies a record that is in memory. Of a
+//! record on the disk it keeps the place and the open file, which stays readable after a compaction has removed it. A log
+//! segment that it keeps is removed instead of being reused. All other keys are read from the store itself.
+//!
+//! An expiry is no change: a restore would leave that key out anyway.
+//!
+//! Invariant: the view never delays or refuses a write. If it cannot save a state, it is lost as a whole.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use annulus_object::{Database, Version};
+use smallvec::SmallVec;
+
+use super::{CutId, Cuts};
+use crate::bugs::{KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, VIEW_SAVES_NOTHING};
+use crate::disk::Disk;
+use crate::disk::watermarks::DiskLevel;
+use crate::engine::{Engine, Key};
+use crate::index::{Entry, IndexHash, Place};
+use crate::read::{ReadPlan, Record, ScanEntry};
+use crate::work::WorkKind;
+
+/// A view may take the core's memory limit divided by this. That comes on top, so that it causes no `OOM` or eviction.
+const MEMORY_SHARE: usize = 16;
+/// The memory of a saved key beside its record. The nodes of a B-tree are at least half full.
+const SAVED_KEY_BYTES: usize = 2 * size_of::<(IndexHash, Option<SavedKey>)>();
+const _: () = assert!(SAVED_KEY_BYTES <= 320, "the manual gives this size");
+
+/// Why a core cannot be read as of a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ViewLost {
+    /// The cut was never taken or has ended, or the partition was released.
+    #[error("the cut is unknown, or has ended")]
+    Unknown,
+    /// The saved states have outgrown their share of the memory.
+    #[error("the keys that have changed meanwhile take more than a sixteenth of memory-limit")]
+    Memory,
+    /// The removed files that it keeps fill the disk.
+    #[error("the disk is too full to keep the keys that have changed meanwhile")]
+    DiskSpace,
+    /// It may have writes that were then taken back.
+    #[error("a log write has failed")]
+    FailedWrite,
+    /// All keys have gone at once.
+    #[error("a FLUSHALL has run")]
+    FlushAll,
+    /// Keys now also arrive and leave by partition.
+    #[error("the node has joined a cluster")]
+    Joined,
+}
+
+/// A key that had a value at the cut.
+struct SavedKey {
+    versions: SmallVec<[Version; 1]>,
+    /// It is a page, an anchor or an empty collection.
+    is_hidden: bool,
+    record: ScanEntry,
+}
+
+/// The saved part of one partition.
+struct SavedPartition<F> {
+    /// `None` stands for a key that was absent.
+    keys: BTreeMap<IndexHash, Option<SavedKey>>,
+    /// The files with saved records, each with its length, by file number and generation.
+    files: BTreeMap<(u16, u64), (F, u64)>,
+    bytes: usize,
+}
+
+impl<F> Default for SavedPartition<F> {
+    fn default() -> Self {
+        Self { keys: BTreeMap::new(), files: BTreeMap::new(), bytes: 0 }
+    }
+}
+
+/// One core's view.
+pub(crate) struct CutView<F> {
+    cuts: Arc<Cuts>,
+    /// The cut that the other fields belong to.
+    cut: Option<CutId>,
+    loss: Option<ViewLost>,
+    partitions: BTreeMap<u16, SavedPartition<F>>,
+    bytes: usize,
+    /// The files that it no longer keeps. The next tick closes them in the background.
+    released_files: Vec<F>,
+}
+
+impl<F> CutView<F> {
+    pub(crate) fn new(cuts: Arc<Cuts>) -> Self {
+        Self { cuts, cut: None, loss: None, partitions: BTreeMap::new(), bytes: 0, released_files: Vec::new() }
+    }
+
+    /// Begins an empty view if the node has taken another cut. No key has changed since, or a write would have done this.
+    fn follow(&mut self) {
+        let current = self.cuts.current();
+        if self.cut != current {
+            self.cut = current;
+            self.loss = None;
+            self.release(|_| true);
+        }
+    }
+
+    /// Drops the saved states of some partitions.
+    fn release(&mut self, goes: impl Fn(u16) -> bool) {
+        for (_, saved) in self.partitions.extract_if(.., |partition, _| goes(*partition)) {
+            self.bytes -= saved.bytes;
+            self.released_files.extend(saved.files.into_values().map(|(file, _)| file));
+        }
+    }
+
+    /// Drops the view of the current cut, if there is one.
+    pub(crate) fn lose(&mut self, why: ViewLost) {
+        self.follow();
+        if why != ViewLost::FlushAll || !VIEW_OUTLASTS_FLUSH.is_on() {
+            self.loss.get_or_insert(why);
+            self.release(|_| true);
+        }
+    }
+
+    /// Checks that the view has a partition as of a cut.
+    fn check(&mut self, cut: CutId, partition: u16) -> Result<(), ViewLost> {
+        self.follow();
+        if self.cut != Some(cut) || !self.cuts.needs(cut, partition) {
+            return Err(ViewLost::Unknown);
+        }
+        self.loss.map_or(Ok(()), Err)
+    }
+
+    /// The saved state of a key, if it has changed since the cut.
+    fn saved(&self, partition: u16, hash: IndexHash) -> Option<&Option<SavedKey>> {
+        self.partitions.get(&partition)?.keys.get(&hash)
+    }
+
+    /// The file of a saved record, and its length.
+    pub(crate) fn kept_file(&self, plan: &ReadPlan) -> Option<&(F, u64)> {
+        self.partitions.get(&plan.partition)?.files.get(&plan.file_and_use())
+    }
+
+    /// Whether this use of a log segment has saved records.
+    pub(crate) fn keeps_segment(&self, file: u16, sequence: u64) -> bool {
+        assert!(file < Place::LOG_FILES, "only the numbers of segments are the same in all partitions");
+        self.partitions.values().any(|saved| saved.files.contains_key(&(file, sequence)))
+            && !KEPT_SEGMENT_REUSED.is_on()
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// Makes this store keep a view of each of its node's cuts.
+    pub fn follow_cuts(&mut self, cuts: Arc<Cuts>) {
+        self.view = CutView::new(cuts);
+    }
+
+    /// Saves a key's state for the current cut. Call it before each write of the key.
+    #[inline(always)]
+    pub(crate) fn save_before_write(&mut self, key: &Key<'_>) {
+        if self.view.cuts.current().is_some() {
+            self.save_state(key.partition, key.hash);
+        }
+    }
+
+    /// The same before a key is evicted or otherwise removed without a write.
+    #[inline]
+    pub(crate) fn save_before_removal(&mut self, partition: u16, hash: IndexHash) {
+        // Without files no write is pending. With them, only keys without a value are removed.
+        if self.view.cuts.current().is_some()
+            && self.is_memory()
+            && self.visible(partition, hash, self.now_ms).is_some()
+        {
+            self.save_state(partition, hash.widen());
+        }
+    }
+
+    #[cold]
+    fn save_state(&mut self, partition: u16, hash: u128) {
+        self.view.follow();
+        let is_needed = self.view.cut.is_some_and(|cut| self.view.cuts.needs(cut, partition));
+        let is_saved = self.view.saved(partition, IndexHash::of(hash)).is_some();
+        if !is_needed || is_saved || self.view.loss.is_some() || VIEW_SAVES_NOTHING.is_on() {
+            return;
+        }
+        let key = self.present_state(partition, hash);
+        let mut bytes = SAVED_KEY_BYTES;
+        let mut file = None;
+        match key.as_ref().map(|key| &key.record) {
+            Some(ScanEntry::InMemory(record)) => bytes += record.view().total_bytes(),
+            Some(ScanEntry::OnDisk(plan)) => file = Some((plan.file_and_use(), self.file_to_read(plan))),
+            None => {}
+        }
+        self.view.bytes += bytes;
+        let saved = self.view.partitions.entry(partition).or_default();
+        saved.bytes += bytes;
+        saved.keys.insert(IndexHash::of(hash), key);
+        // The file may have grown since an earlier record of it was saved.
+        saved.files.extend(file);
+        if self.view.bytes > self.config.memory_bytes / MEMORY_SHARE {
+            self.view.lose(ViewLost::Memory);
+        }
+    }
+
+    /// A key's state now. `hash` is its full hash, unless no write of it is pending.
+    fn present_state(&mut self, partition: u16, hash: u128) -> Option<SavedKey> {
+        if let Some(pending) = self.pending.get(hash) {
+            let record = pending.view();
+            return self.is_listed(&record, self.now_ms).then(|| SavedKey {
+                versions: record.siblings().map(|sibling| Version::of(&sibling)).collect(),
+                is_hidden: record.is_hidden(),
+                record: ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))),
+            });
+        }
+        let entry = self.visible(partition, IndexHash::of(hash), self.now_ms)?;
+        Some(SavedKey {
+            versions: self.keydir.versions_of_entry(partition, &entry).siblings.into_iter().collect(),
+            is_hidden: self.keydir.database_of(partition, &entry) == Database::HIDDEN,
+            // A place takes less memory than a copy out of the log cache.
+            record: match self.is_memory().then(|| self.copy_of(partition, &entry)).flatten() {
+                Some(record) => ScanEntry::InMemory(record),
+                None => ScanEntry::OnDisk(self.plan(partition, &entry)),
+            },
+        })
+    }
+
+    /// An entry's record with its checksum, if that needs no disk read.
+    fn copy_of(&mut self, partition: u16, entry: &Entry) -> Option<Rc<Record>> {
+        Some(Rc::new(Record::new(Rc::from(self.checksummed_record(partition, entry)?))))
+    }
+
+    /// Frees what the reader no longer needs, and gives the view up if its files fill the disk.
+    pub(crate) fn tick_view(&mut self) {
+        self.view.follow();
+        if let Some(cut) = self.view.cut {
+            let cuts = Arc::clone(&self.view.cuts);
+            self.view.release(|partition| !cuts.needs(cut, partition));
+        }
+        let has_removed_file = |(partition, saved): (&u16, &SavedPartition<D::File>)| {
+            saved.files.keys().any(|(file, file_use)| self.file_use(*partition, *file) != Some(*file_use))
+        };
+        let is_disk_short = self.disk_state.is_full || self.disk_state.level >= DiskLevel::NoTransfers;
+        if is_disk_short && self.view.partitions.iter().any(has_removed_file) {
+            self.view.lose(ViewLost::DiskSpace);
+        }
+        if !self.view.released_files.is_empty() {
+            let files = std::mem::take(&mut self.view.released_files);
+            self.queue_work(WorkKind::Close(files));
+        }
+    }
+
+    /// The memory of the current view. It does not count against the limit.
+    pub fn view_bytes(&self) -> usize {
+        self.view.bytes
+    }
+
+    /// As [`Engine::scan_versions`], with the keys as they were at a cut.
+    pub fn scan_versions_at(
+        &mut self,
+        cut: CutId,
+        partition: u16,
+        from: u64,
+        max: usize,
+        mut visit: impl FnMut(u128, &[Version]),
+    ) -> Result<Option<u64>, ViewLost> {
+        self.view.check(cut, partition)?;
+        let first = IndexHash { high: from, low: 0 };
+        let saved = self.view.partitions.get(&partition).into_iter();
+        let saved = saved.flat_map(|saved| saved.keys.range((Bound::Included(first), Bound::Unbounded)));
+        // The keys that were deleted since the cut count for the length of a step too.
+        let end_of_saved = saved.clone().skip(max).map(|(hash, _)| hash.high).find(|high| *high > from);
+        let is_before = |hash: IndexHash, end: Option<u64>| end.is_none_or(|end| hash.high < end);
+        let end_of_stored = self.scan_versions(partition, from, max, self.now_ms, |hash, versions| {
+            let index_hash = IndexHash::of(hash);
+            if is_before(index_hash, end_of_saved) && self.view.saved(partition, index_hash).is_none() {
+                visit(hash, versions);
+            }
+        });
+        let end = end_of_stored.into_iter().chain(end_of_saved).min();
+        for (hash, key) in saved.take_while(|(hash, _)| is_before(**hash, end)) {
+            if let Some(SavedKey { versions, is_hidden: false, .. }) = key {
+                visit(hash.widen(), versions);
+            }
+        }
+        Ok(end)
+    }
+
+    /// The records that some keys or pages had at a cut, with their checksums. Only the upper 72 bits of a hash count. The
+    /// list ends early once the records have `bytes_max`. Start their reads before anything else changes the store.
+    pub fn records_at(
+        &mut self,
+        cut: CutId,
+        partition: u16,
+        hashes: &[u128],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<ScanEntry>>, ViewLost> {
+        self.view.check(cut, partition)?;
+        let pending = self.pending.iter().filter(|(_, write)| write.partition == partition);
+        let pending: BTreeMap<IndexHash, u128> = pending.map(|(hash, _)| (IndexHash::of(hash), hash)).collect();
+        let mut records = Vec::with_capacity(hashes.len());
+        let mut bytes = 0;
+        for hash in hashes.iter().copied().map(IndexHash::of) {
+            let record = if let Some(saved) = self.view.saved(partition, hash) {
+                saved.as_ref().map(|key| key.record.clone())
+            } else if let Some(full_hash) = pending.get(&hash) {
+                self.present_state(partition, *full_hash).map(|key| key.record)
+            } else {
+                self.visible(partition, hash, self.now_ms).map(|entry| match self.copy_of(partition, &entry) {
+                    Some(record) => ScanEntry::InMemory(record),
+                    None => ScanEntry::OnDisk(self.plan(partition, &entry)),
+                })
+            };
+            bytes += record.as_ref().map_or(0, ScanEntry::record_bytes);
+            records.push(record);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(records)
+    }
+}
