@@ -3,6 +3,9 @@
 //! One node makes a *run*. Its threads are clients of its own cores, so a run sees what a quorum read sees, and holds
 //! one copy of each key.
 //!
+//! A standalone node takes a *cut*, and reads all keys as they were at that moment: see `cut` and `cut_reader`. A cluster
+//! reads each key as it is when its turn comes.
+//!
 //! ```text
 //! schedule, admin ─▶ run ─▶ partition: list a majority's versions, compare with the last run's index ─▶ layer ─▶ store
 //!                     │        └─▶ read the changed keys; collection: the changed pages of a large one
@@ -20,6 +23,8 @@ mod backend;
 pub(crate) mod cluster;
 mod collection;
 mod credentials;
+mod cut;
+mod cut_reader;
 mod partition;
 pub(crate) mod retention;
 pub(crate) mod run;

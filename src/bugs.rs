@@ -43,8 +43,17 @@ pub(crate) const LOSS_GOES_UNNOTICED: Bug = Bug::new("loss-goes-unnoticed");
 pub(crate) const LOSS_IS_NOT_STORED: Bug = Bug::new("loss-is-not-stored");
 /// A command that changes nothing is answered from this node's copy alone.
 pub(crate) const STALE_COPY_ANSWERS: Bug = Bug::new("stale-copy-answers");
+/// A backup takes its cut while transactions run, so it has their writes on some cores only.
+pub(crate) const CUT_SPLITS_TRANSACTION: Bug = Bug::new("cut-splits-transaction");
+/// A backup takes its cut during a FLUSHALL, so it has the keys of some cores only.
+pub(crate) const CUT_SPLITS_FLUSH: Bug = Bug::new("cut-splits-flush");
+/// A run that has lost its cut counts as consistent, although it has read its last partitions later.
+pub(crate) const LOST_CUT_COUNTS: Bug = Bug::new("lost-cut-counts");
 
 const ALL: &[Bug] = &[
+    CUT_SPLITS_TRANSACTION,
+    CUT_SPLITS_FLUSH,
+    LOST_CUT_COUNTS,
     READY_BEFORE_CAUGHT_UP,
     LOST_REPLICAS_STILL_COUNT,
     LOSS_GOES_UNNOTICED,
@@ -64,7 +73,7 @@ const ALL: &[Bug] = &[
 
 /// The bugs of this crate, and of the crates below it.
 fn declared() -> impl Iterator<Item = Bug> {
-    ALL.iter().chain(annulus_cluster::DELIBERATE_BUGS).copied()
+    ALL.iter().chain(annulus_cluster::DELIBERATE_BUGS).chain(annulus_engine::DELIBERATE_BUGS).copied()
 }
 
 #[cfg_attr(panic = "abort", allow(dead_code, reason = "a release build switches no bug on"))]

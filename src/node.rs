@@ -230,7 +230,7 @@ impl Node {
             tracking: Arc::default(),
             defers_clients: AtomicBool::new(false),
             settings_lock: SettingsLock::default(),
-            backups: Backups::default(),
+            backups: Backups::new(map.partitions()),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,

@@ -133,6 +133,7 @@ impl<D: Disk> Shard<D> {
         if node.config.is_cache() {
             engine.enable_eviction();
         }
+        engine.follow_cuts(Arc::clone(&node.backups.cuts));
         let mut core = Core::new(node, mesh.core(), stopwatch);
         core.hash_key = engine.hash_key();
         let mut shard = Self {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_net::resp::{Protocol, writer};
 
-use super::manifest::Manifest;
+use super::manifest::{Manifest, StoredRun};
 use super::run::RunMode;
 use super::store::{LONG_RETRY, SHORT_RETRY};
 use super::{BackupError, contents, schedule};
@@ -69,7 +69,8 @@ fn answer(node: &Node, action: BackupAction, protocol: Protocol, out: &mut Vec<u
     Ok(())
 }
 
-fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
+fn row(stored: &StoredRun, protocol: Protocol) -> Fields {
+    let manifest = stored.manifest();
     let new = manifest.layers().filter(|(layer, _)| layer.run.began_ms == manifest.run.began_ms);
     Fields::new(protocol)
         .text("run", manifest.run)
@@ -79,17 +80,18 @@ fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
         .number("bytes", manifest.layers().map(|(_, bytes)| bytes).sum())
         .number("new_bytes", new.map(|(_, bytes)| bytes).sum())
         .number("unreadable_keys", manifest.unreadable_keys())
+        .flag("consistent", stored.cut_ms().is_some())
 }
 
 /// A run whose manifest is damaged has the field `error` instead of its figures.
 pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
     let (store, mut rows) = (super::open_store(target, SHORT_RETRY)?, Vec::new());
     for run in Manifest::list(&store)? {
-        match Manifest::read(&store, run) {
+        match StoredRun::read(&store, run) {
             Err(error @ BackupError::Damaged(..)) => {
                 rows.push(Fields::new(protocol).text("run", run).text("began", run.time()).text("error", error));
             }
-            manifest => rows.push(row(&manifest?, protocol)),
+            stored => rows.push(row(&stored?, protocol)),
         }
     }
     writer::array_header(out, rows.len());

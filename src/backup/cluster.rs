@@ -1,6 +1,6 @@
 //! The cluster as a run reads it. A real run has a `session`, and a test has simulated nodes.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::route::Routes;
@@ -8,7 +8,9 @@ use annulus_object::Database;
 
 use super::BackupError;
 use crate::client::{Pipeline, Reply};
+use crate::commands::backup::NO_CUT;
 use crate::commands::backup::wire::Dump;
+use crate::node::Node;
 use crate::node::view::cluster_view::ClusterView;
 
 /// The errors that say nothing about a key.
@@ -18,10 +20,20 @@ pub(super) fn is_transient(error: &str) -> bool {
     TRANSIENT_ERRORS.iter().any(|word| error.starts_with(word))
 }
 
+/// The error for a replica's reply to VERSIONS or KEYS.
+pub(super) fn replica_error(reply: String) -> BackupError {
+    match reply.strip_prefix(NO_CUT) {
+        Some(why) => BackupError::Refused(why.trim_start().to_owned()),
+        None if is_transient(&reply) => BackupError::Read(reply),
+        None => BackupError::Key(reply),
+    }
+}
+
 pub(crate) trait Cluster {
     fn now_ms(&self) -> u64;
 
-    fn view(&self) -> Arc<ClusterView>;
+    /// The node that makes the run.
+    fn node(&self) -> &Node;
 
     /// Sends a pipeline, and returns all its replies. The commands change no data, so they may be repeated.
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError>;
@@ -29,8 +41,8 @@ pub(crate) trait Cluster {
     /// Waits until the rate allows so many more bytes.
     fn pace(&mut self, bytes: usize);
 
-    /// Waits before a partition is tried again.
-    fn pause(&mut self);
+    /// Waits before something is tried again.
+    fn pause(&mut self, time: Duration);
 }
 
 /// A majority of a partition's replicas that are complete and reachable. Further attempts choose other ones.

@@ -34,6 +34,19 @@ pub(super) struct CopiedKey<'a> {
     pub(super) name: &'a [u8],
 }
 
+impl CopiedKey<'_> {
+    /// Writes its entry, and removes all its pages but some leaves.
+    pub(super) fn write(
+        &self,
+        content: &KeyContent,
+        leaves: &BTreeSet<EntryId>,
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<(), BackupError> {
+        writer.retain(self.id, |id| leaves.contains(&id));
+        writer.write(self.id, self.fingerprint, &content.encode(self.name))
+    }
+}
+
 /// A page that the copy needs, and its height.
 type Wanted = (PageId, u8);
 
@@ -51,10 +64,41 @@ struct TreeCopy {
     overruns: usize,
 }
 
+/// The source of a large collection's further pages.
+pub(super) trait PageReader {
+    /// Reads the pages that have changed after a version, and those with some numbers. Also returns the reply's size.
+    fn read(
+        &mut self,
+        cluster: &mut dyn Cluster,
+        since: TreeVersion,
+        numbers: Vec<u64>,
+    ) -> Result<(Option<Dump>, usize), BackupError>;
+}
+
+/// A key that clients may be changing, as a majority of its replicas has it.
+pub(super) struct LiveKey<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) majority: usize,
+}
+
+impl PageReader for LiveKey<'_> {
+    fn read(
+        &mut self,
+        cluster: &mut dyn Cluster,
+        since: TreeVersion,
+        numbers: Vec<u64>,
+    ) -> Result<(Option<Dump>, usize), BackupError> {
+        let mut reads = KeyReads::new(self.majority);
+        reads.add(self.name, Some(&wire::encode_selection(since, numbers)));
+        let (mut dumps, reply_bytes) = reads.send(cluster)?;
+        Ok((dumps.remove(0).map_err(|why| cluster::key_error(self.name, &why))?, reply_bytes))
+    }
+}
+
 /// Writes a key, given its first DUMP. Returns whether it exists.
 pub(super) fn write_key(
     cluster: &mut dyn Cluster,
-    majority: usize,
+    pages: &mut dyn PageReader,
     key: &CopiedKey<'_>,
     mut dump: Option<Dump>,
     writer: &mut LayerWriter<'_>,
@@ -84,11 +128,9 @@ pub(super) fn write_key(
         if walks > WALKS_MAX || copy.overruns > OVERRUNS_MAX {
             return Err(cluster::key_error(key.name, "its pages change faster than they can be read and uploaded"));
         }
-        dump = copy.step(cluster, KeyReads::new(majority), key.name, &asked)?;
+        dump = copy.step(cluster, pages, &asked)?;
     };
-    writer.retain(key.id, |id| leaves.contains(&id));
-    writer.write(key.id, key.fingerprint, &content.encode(key.name))?;
-    Ok(true)
+    key.write(&content, &leaves, writer).map(|()| true)
 }
 
 impl TreeCopy {
@@ -168,15 +210,12 @@ impl TreeCopy {
     fn step(
         &mut self,
         cluster: &mut dyn Cluster,
-        mut reads: KeyReads,
-        name: &[u8],
+        pages: &mut dyn PageReader,
         asked: &BTreeSet<u64>,
     ) -> Result<Option<Dump>, BackupError> {
         let path = |page: &u64| std::iter::successors(Some(*page), |it| self.parents.get(it).copied()).take(HEIGHT_MAX);
         let numbers: BTreeSet<u64> = asked.iter().flat_map(path).collect();
-        reads.add(name, Some(&wire::encode_selection(self.top.0.version, numbers)));
-        let (mut dumps, reply_bytes) = reads.send(cluster)?;
-        let dump = dumps.remove(0).map_err(|why| cluster::key_error(name, &why))?;
+        let (dump, reply_bytes) = pages.read(cluster, self.top.0.version, numbers.into_iter().collect())?;
         if let Some(Dump::Tree { nodes, .. }) = &dump {
             let size = |node: &Node| if let Node::Leaf(payload) = node { payload.len() } else { 0 };
             let sizes = nodes.iter().filter(|(id, _)| asked.contains(&id.number)).map(|(_, node)| size(node));

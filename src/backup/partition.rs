@@ -1,7 +1,8 @@
 //! Backs one partition up: lists the versions of a majority of its replicas, and reads the keys that the last run lacks.
 //!
 //! A write that a majority has acknowledged is in one of the lists. So its key has another fingerprint than in the last
-//! run, or the lists differ. Either way the key is read again, from a majority.
+//! run, or the lists differ. Either way the key is read again, from a majority. With a cut, both the list and the keys
+//! are of that moment.
 //!
 //! Invariant: an entry has a fingerprint only if its content is at least as new as these versions. With differing lists
 //! the read may miss the newest, so the entry is [`UNCERTAIN`].
@@ -9,17 +10,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_engine::CutId;
 
 use super::BackupError;
 use super::cluster::{self, Cluster, KeyReads};
-use super::collection::{self, CopiedKey};
+use super::collection::{self, CopiedKey, LiveKey};
 use super::contents::Damage;
+use super::cut_reader::CutReader;
 use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
 use super::manifest::{PartitionBackup, UnreadableKeys};
 use super::run::RunMode;
 use super::store::Store;
 use crate::client::{Pipeline, Reply};
-use crate::commands::backup::wire::{self, Input};
+use crate::commands::backup::wire::{self, Input, Wanted};
 
 /// A partition is tried this often. That outlasts the failure detector, and a handoff.
 pub(super) const ATTEMPTS_MAX: usize = 15;
@@ -48,6 +51,8 @@ pub(super) struct PartitionCopy<'a> {
     cluster: &'a mut dyn Cluster,
     partition: u16,
     replicas: Vec<NodeId>,
+    /// Without one it reads each key as it is now.
+    cut: Option<CutId>,
     attempt: usize,
     /// The listed keys that the backup does not have.
     absent: usize,
@@ -88,12 +93,18 @@ fn read_below(
 }
 
 impl<'a> PartitionCopy<'a> {
-    pub(super) fn new(cluster: &'a mut dyn Cluster, partition: u16, attempt: usize) -> Result<Self, BackupError> {
-        let replicas = cluster::majority(&cluster.view(), partition, attempt)?;
+    pub(super) fn new(
+        cluster: &'a mut dyn Cluster,
+        partition: u16,
+        attempt: usize,
+        cut: Option<CutId>,
+    ) -> Result<Self, BackupError> {
+        let replicas = cluster::majority(&cluster.node().view.get(), partition, attempt)?;
         Ok(Self {
             cluster,
             partition,
             replicas,
+            cut,
             attempt,
             absent: 0,
             damaged: BTreeMap::new(),
@@ -144,7 +155,13 @@ impl<'a> PartitionCopy<'a> {
             let changed = listed.iter().filter(is_due).map(|(id, key)| (*id, key.fingerprint));
             let changed: Vec<_> = changed.chain(unnamed.drain(..)).collect();
             for keys in changed.chunks(BATCH_KEYS) {
-                self.copy(self.replicas[holder], keys, &mut writer, &mut unnamed)?;
+                let node = self.replicas[holder];
+                match self.cut {
+                    Some(cut) => {
+                        self.copy_from_cut(CutReader { cut, node, partition: self.partition }, keys, &mut writer)?
+                    }
+                    None => self.copy(node, keys, &mut writer, &mut unnamed)?,
+                }
             }
         }
         for (id, _) in unnamed {
@@ -211,10 +228,11 @@ impl<'a> PartitionCopy<'a> {
 
     fn ask_replica(&mut self, subcommand: &[u8], replica: NodeId, argument: &[u8]) -> Result<Vec<u8>, BackupError> {
         let (node, partition) = (replica.raw().to_string(), self.partition.to_string());
-        let pipeline = Pipeline::of(&[b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument]);
-        match self.cluster.ask(&pipeline)?.remove(0) {
-            Reply::Error(why) if cluster::is_transient(&why) => Err(BackupError::Read(why)),
-            Reply::Error(why) => Err(BackupError::Key(why)),
+        let cut = self.cut.map(|cut| cut.to_string());
+        let mut command = vec![b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument];
+        command.extend(cut.as_ref().map(String::as_bytes));
+        match self.cluster.ask(&Pipeline::of(&command))?.remove(0) {
+            Reply::Error(why) => Err(cluster::replica_error(why)),
             reply => reply.into_bytes().ok_or_else(BackupError::unexpected_reply),
         }
     }
@@ -289,10 +307,46 @@ impl<'a> PartitionCopy<'a> {
         self.cluster.pace(bytes.max(keys.len() * READ_BYTES_MIN));
         for (key, dump) in keys.iter().zip(dumps) {
             let dump = dump.map_err(|why| cluster::key_error(key.name, &why));
-            match dump.and_then(|dump| collection::write_key(self.cluster, self.replicas.len(), key, dump, writer)) {
+            let mut pages = LiveKey { name: key.name, majority: self.replicas.len() };
+            match dump.and_then(|dump| collection::write_key(self.cluster, &mut pages, key, dump, writer)) {
                 Ok(exists) => self.absent += usize::from(!exists),
                 Err(error) => self.skip(key.id, error, writer)?,
             }
+        }
+        Ok(())
+    }
+
+    /// Reads and writes keys as they were at the cut.
+    fn copy_from_cut(
+        &mut self,
+        reader: CutReader,
+        mut keys: &[(EntryId, u64)],
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<(), BackupError> {
+        while !keys.is_empty() {
+            let wanted: Vec<Wanted> = keys.iter().map(|(id, _)| Wanted::Key(id.hash())).collect();
+            let records = match (reader.records(self.cluster, &wanted), keys) {
+                (Err(BackupError::Key(why)), [(id, _)]) => {
+                    return self.skip(
+                        *id,
+                        BackupError::Key(format!("a key of partition {}: {why}", self.partition)),
+                        writer,
+                    );
+                }
+                // The error does not say which record is damaged.
+                (Err(BackupError::Key(_)), _) => {
+                    return keys.chunks(1).try_for_each(|key| self.copy_from_cut(reader, key, writer));
+                }
+                (records, _) => records?,
+            };
+            self.cluster.pace(records.iter().map(|record| record.len().max(READ_BYTES_MIN)).sum());
+            for (&(id, fingerprint), record) in keys.iter().zip(&records) {
+                match reader.write_key(self.cluster, (id, fingerprint), record, writer) {
+                    Ok(exists) => self.absent += usize::from(!exists),
+                    Err(error) => self.skip(id, error, writer)?,
+                }
+            }
+            keys = &keys[records.len()..];
         }
         Ok(())
     }

@@ -4,22 +4,32 @@
 //! from which the next run resumes after a failure. A checkpoint exists from the start, so that the layers of an unfinished
 //! run differ from those of a run whose manifest is lost.
 //!
+//! A standalone node reads all partitions at one cut. If it loses the cut, it copies the remaining partitions as they are.
+//! Then it makes another *pass* with a new cut, which compares every partition again, and uploads only the changes.
+//!
 //! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use super::BackupError;
 use super::cluster::Cluster;
+use super::cut::Cut;
 use super::layer::Layer;
-use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId};
+use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId, StoredRun};
 use super::partition::{ATTEMPTS_MAX, PartitionCopy};
 use super::scrub::{Scrub, StoredLayers};
 use super::store::Store;
+use crate::bugs;
 use crate::config::backup::RUN_TIME_MAX;
 
 const CHECKPOINT_EVERY_MS: u64 = 10_000;
+/// A run that has lost so many cuts is stored as not consistent.
+const PASSES_MAX: usize = 3;
+/// The time between two attempts at a partition.
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunMode {
@@ -40,14 +50,61 @@ pub(crate) struct Run<'a> {
     /// The unfinished runs before this one. Their checkpoints tell their layers from those of a lost manifest until this run
     /// has written a newer manifest.
     unfinished: Vec<RunId>,
+    progress: Mutex<Progress>,
+}
+
+/// One walk over all partitions.
+pub(crate) struct Pass {
+    number: usize,
+    cut: Option<Cut>,
+    /// Why the pass has lost its cut, or got none on a standalone node.
+    loss: OnceLock<String>,
     /// The first partition that no worker has taken.
     next: AtomicUsize,
-    progress: Mutex<Progress>,
+}
+
+impl Pass {
+    fn begin(cluster: &mut dyn Cluster, number: usize) -> Self {
+        let mut pass = Self { number, cut: None, loss: OnceLock::new(), next: AtomicUsize::new(0) };
+        if cluster.node().view.get().is_standalone() {
+            match Cut::take(cluster) {
+                Ok(cut) => pass.cut = Some(cut),
+                Err(why) => pass.lose_cut(why),
+            }
+        }
+        pass
+    }
+
+    /// Its cut, unless that is lost.
+    fn cut(&self) -> Option<&Cut> {
+        if self.loss.get().is_some() { None } else { self.cut.as_ref() }
+    }
+
+    /// The first cause counts. The other workers then find the cut ended.
+    fn lose_cut(&self, why: String) {
+        self.loss.get_or_init(|| {
+            tracing::warn!(why, "a backup has lost its cut");
+            why
+        });
+        self.cut.iter().for_each(Cut::end);
+    }
+}
+
+/// Whether all keys of a run are of one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// They are, and this is its time in Unix milliseconds.
+    OneCut(u64),
+    /// They are not, because a cluster takes no cut.
+    KeyByKey,
+    /// They are not, for this cause.
+    CutsLost(String),
 }
 
 struct Progress {
     /// The partitions that are not done have the state on which the run builds. `ended_ms` is the last checkpoint's time.
     manifest: Manifest,
+    /// The partitions that the first pass has copied.
     done: usize,
     /// The checkpoint has progress, of this run or of the one that it resumes.
     has_saved: bool,
@@ -114,9 +171,8 @@ impl<'a> Run<'a> {
         } else if let Err(error) = Checkpoint::begin(store, id) {
             tracing::warn!(%error, "a backup's checkpoint cannot be written");
         }
-        let next = AtomicUsize::new(0);
         let progress = Mutex::new(progress);
-        Ok(Self { store, id, mode, scrub, unproven, unfinished, next, progress })
+        Ok(Self { store, id, mode, scrub, unproven, unfinished, progress })
     }
 
     /// A last run without members is this cluster's if this node is older than that run, or if both have the same version
@@ -129,7 +185,7 @@ impl<'a> Run<'a> {
         let is_in_doubt = |last: &&Manifest| member_since_ms.is_none_or(|since_ms| since_ms > last.ended_ms);
         let Some(last) = self.unproven.as_ref().filter(is_in_doubt) else { return Ok(()) };
         for (partition, backup) in (0..).zip(&last.partitions) {
-            if PartitionCopy::new(cluster, partition, 0)?.shares_version_with(self.store, backup)? {
+            if PartitionCopy::new(cluster, partition, 0, None)?.shares_version_with(self.store, backup)? {
                 return Ok(());
             }
         }
@@ -140,16 +196,42 @@ impl<'a> Run<'a> {
         self.progress.lock().expect("a panic ends the process")
     }
 
-    /// Backs partitions up until none is left. Several threads may call it, and a failure stops them all.
-    pub(crate) fn work(&self, cluster: &mut dyn Cluster) -> Result<(), BackupError> {
+    /// Makes passes until one keeps its cut. `work` calls [`Run::work`], on any number of threads.
+    pub(crate) fn copy_all(
+        &self,
+        cluster: &mut dyn Cluster,
+        mut work: impl FnMut(&Pass, &mut dyn Cluster) -> Result<(), BackupError>,
+    ) -> Result<Consistency, BackupError> {
+        let mut number = 0;
+        loop {
+            let pass = Pass::begin(cluster, number);
+            work(&pass, cluster)?;
+            number += 1;
+            match (pass.loss.get(), &pass.cut) {
+                (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(Consistency::OneCut(cut.unix_ms)),
+                (Some(_), _) if number < PASSES_MAX => {}
+                (Some(why), _) => return Ok(Consistency::CutsLost(why.clone())),
+                (None, Some(cut)) => return Ok(Consistency::OneCut(cut.unix_ms)),
+                (None, None) => return Ok(Consistency::KeyByKey),
+            }
+        }
+    }
+
+    /// Replaces the users, keyspaces and functions, so that they are those just after a cut.
+    pub(crate) fn set_facts(&self, facts: ClusterFacts) {
+        self.progress().manifest.cluster = facts;
+    }
+
+    /// Backs partitions up until the pass has none left. Several threads may call it, and a failure stops them all.
+    pub(crate) fn work(&self, pass: &Pass, cluster: &mut dyn Cluster) -> Result<(), BackupError> {
         let partitions = self.progress().manifest.partitions.len();
-        let taken = std::iter::repeat_with(|| self.next.fetch_add(1, Ordering::Relaxed));
+        let taken = std::iter::repeat_with(|| pass.next.fetch_add(1, Ordering::Relaxed));
         for partition in taken.take_while(|partition| *partition < partitions) {
             let backup =
-                self.copy(cluster, partition).inspect_err(|_| self.next.store(partitions, Ordering::Relaxed))?;
+                self.copy(pass, cluster, partition).inspect_err(|_| pass.next.store(partitions, Ordering::Relaxed))?;
             let mut progress = self.progress();
             progress.manifest.partitions[partition] = backup;
-            progress.done += 1;
+            progress.done += usize::from(pass.number == 0);
             if cluster.now_ms().abs_diff(progress.manifest.ended_ms) >= CHECKPOINT_EVERY_MS {
                 progress.save(self.store, cluster.now_ms());
             }
@@ -157,33 +239,51 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn copy(&self, cluster: &mut dyn Cluster, partition: usize) -> Result<PartitionBackup, BackupError> {
+    fn copy(&self, pass: &Pass, cluster: &mut dyn Cluster, partition: usize) -> Result<PartitionBackup, BackupError> {
+        let number = u16::try_from(partition).expect("at most 16384 partitions");
         let mut last = self.progress().manifest.partitions[partition].clone();
-        self.scrub.drop_damaged(self.store, partition, &mut last)?;
+        // A later pass builds on layers that the first has checked or written.
+        let mode = if pass.number == 0 { self.mode } else { RunMode::Incremental };
+        if pass.number == 0 {
+            self.scrub.drop_damaged(self.store, partition, &mut last)?;
+        }
         let mut attempt = 0;
         loop {
-            let layer = Layer { partition, run: self.id.of_attempt(attempt) };
-            let copy = PartitionCopy::new(cluster, partition.try_into().expect("at most 16384 partitions"), attempt);
+            let layer = Layer { partition, run: self.id.of_attempt(pass.number * ATTEMPTS_MAX + attempt) };
+            let cut = pass.cut();
+            let copy = PartitionCopy::new(cluster, number, attempt, cut.map(|cut| cut.id));
             attempt += 1;
-            match copy.and_then(|copy| copy.run(self.store, layer, &last, self.mode)) {
-                Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => cluster.pause(),
-                result => return result,
+            match copy.and_then(|copy| copy.run(self.store, layer, &last, mode)) {
+                // A refusal that has another cause comes again without the cut.
+                Err(BackupError::Refused(why)) if cut.is_some() && attempt < ATTEMPTS_MAX => pass.lose_cut(why),
+                Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => {
+                    cluster.pause(ATTEMPT_PAUSE)
+                }
+                result => {
+                    cut.inspect(|cut| cut.release(number));
+                    return result;
+                }
             }
         }
     }
 
     /// Writes the manifest, or a checkpoint if a worker has failed. It deletes the objects of failed attempts.
-    pub(crate) fn finish(self, worked: Result<(), BackupError>, now_ms: u64) -> Result<Manifest, BackupError> {
+    pub(crate) fn finish(
+        self,
+        worked: Result<Consistency, BackupError>,
+        now_ms: u64,
+    ) -> Result<StoredRun, BackupError> {
         let mut progress = self.progress();
         let mut has_leftovers = true;
         let stored = StoredLayers::list(self.store).inspect(|stored| {
             let needed: BTreeSet<_> = progress.manifest.layers().map(|(layer, _)| layer).collect();
-            let is_own = |layer: Layer| (0..ATTEMPTS_MAX).any(|attempt| layer.run == self.id.of_attempt(attempt));
+            let is_own =
+                |layer: Layer| (0..PASSES_MAX * ATTEMPTS_MAX).any(|attempt| layer.run == self.id.of_attempt(attempt));
             let deleted = stored.delete(self.store, |layer| is_own(layer) && !needed.contains(&layer));
             has_leftovers = deleted.is_err();
             warn_of_leftovers(deleted);
         });
-        let result = worked.and(stored).and_then(|stored| self.commit(&progress, &stored, now_ms));
+        let result = worked.and_then(|consistency| self.commit(&progress, &stored?, &consistency, now_ms));
         match result {
             Err(_) if progress.done > 0 => _ = progress.save(self.store, now_ms),
             Err(_) if progress.has_saved || has_leftovers => {}
@@ -196,13 +296,25 @@ impl<'a> Run<'a> {
         result
     }
 
-    fn commit(&self, progress: &Progress, stored: &StoredLayers, now_ms: u64) -> Result<Manifest, BackupError> {
+    fn commit(
+        &self,
+        progress: &Progress,
+        stored: &StoredLayers,
+        consistency: &Consistency,
+        now_ms: u64,
+    ) -> Result<StoredRun, BackupError> {
         assert_eq!(progress.done, progress.manifest.partitions.len(), "a backup has every partition");
         check_time(self.id.began_ms, now_ms)?;
         let manifest = Manifest { ended_ms: now_ms, scrub_next: self.scrub.next, ..progress.manifest.clone() };
         // An object may have gone since the run began.
         manifest.layers().try_for_each(|(layer, bytes)| stored.check(self.store, layer, bytes))?;
-        manifest.write(self.store).map(|()| manifest)
+        let cut_ms = match consistency {
+            // A key that the run could not read is of an earlier moment.
+            Consistency::OneCut(unix_ms) if manifest.unreadable_keys() == 0 => Some(*unix_ms),
+            _ => None,
+        };
+        let run = StoredRun::new(manifest, cut_ms);
+        run.write(self.store).map(|()| run)
     }
 }
 

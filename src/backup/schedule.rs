@@ -12,8 +12,8 @@ use annulus_cluster::placement::route::Routes;
 use annulus_object::keyspace::Keyspace;
 
 use super::cluster::Cluster;
-use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId};
-use super::run::{Run, RunMode};
+use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId, StoredRun};
+use super::run::{Consistency, Pass, Run, RunMode};
 use super::session::{Pacer, Session};
 use super::store::{LONG_RETRY, SHORT_RETRY, Store};
 use super::{BackupError, retention, target, unix_ms};
@@ -128,16 +128,21 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
 }
 
 /// Makes a run, after one that this node has in progress.
-pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<Manifest, BackupError> {
+pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<StoredRun, BackupError> {
     let _one_at_a_time = node.backups.running.lock().expect("a panic ends the process");
     let result = super::open_store(target, LONG_RETRY).and_then(|store| {
         let (began, result) = (Instant::now(), back_up(node, &store, mode));
         node.backups.uploaded_bytes.fetch_add(store.uploaded_bytes(), Ordering::Relaxed);
-        let manifest = result?;
-        note_newest(node, &manifest)?;
+        let (stored, consistency) = result?;
+        let manifest = stored.manifest();
+        note_newest(node, manifest)?;
         let (run, keys, uploaded_bytes) = (manifest.run, manifest.keys(), store.uploaded_bytes());
-        tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), "a backup is complete");
-        Ok(manifest)
+        if let Consistency::CutsLost(why) = consistency {
+            return Err(BackupError::Refused(format!("the run {run} is stored, but is not consistent: {why}")));
+        }
+        let consistent = stored.cut_ms().is_some();
+        tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), consistent, "a backup is complete");
+        Ok(stored)
     });
     let of_run = result.as_ref().err().map(|error| (unix_ms(), error.to_string()));
     *node.backups.errors() = BackupErrors { of_store: None, of_run };
@@ -162,7 +167,22 @@ fn read_users_of_majority(session: &mut Session<'_>) -> Result<(), BackupError> 
     session.ask(&Pipeline::of(&[b"FUNCTION", b"LIST", b"LIBRARYNAME", b""])).map(drop)
 }
 
-fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, BackupError> {
+/// Makes a pass on several threads.
+fn run_workers<'a>(run: &Run<'_>, pass: &Pass, connect: impl Fn() -> Session<'a> + Sync) -> Result<(), BackupError> {
+    let work = || {
+        // A failure only leaves the thread at the priority of the cores.
+        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+        run.work(pass, &mut connect())
+    };
+    std::thread::scope(|scope| {
+        let start = |_| std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work);
+        let workers = (0..WORKERS).map(start).collect::<Result<Vec<_>, _>>();
+        let workers = workers.map_err(|error| BackupError::Refused(format!("a thread cannot be started: {error}")))?;
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a panic ends the process"))
+    })
+}
+
+fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<(StoredRun, Consistency), BackupError> {
     if let Some(old) = node.view.get().older_than(SINCE_VERSION.into()) {
         return Err(BackupError::Refused(format!("a backup needs a newer version on node {old}: upgrade it")));
     }
@@ -184,19 +204,12 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, Backup
     read_users_of_majority(&mut session)?;
     let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     run.check_origin(&mut session, member_since_ms(node))?;
-    drop(session);
-    let work = || {
-        // A failure only leaves the thread at the priority of the cores.
-        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-        run.work(&mut Session::new(node, id, &pacer))
-    };
-    let worked = std::thread::scope(|scope| {
-        let start = |_| std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work);
-        let workers = (0..WORKERS).map(start).collect::<Result<Vec<_>, _>>();
-        let workers = workers.map_err(|error| BackupError::Refused(format!("a thread cannot be started: {error}")))?;
-        workers.into_iter().try_for_each(|worker| worker.join().expect("a panic ends the process"))
+    session.disconnect();
+    let worked = run.copy_all(&mut session, |pass, _| {
+        run.set_facts(facts_of(node));
+        run_workers(&run, pass, || Session::new(node, id, &pacer))
     });
-    let result = run.finish(worked, unix_ms());
+    let result = run.finish(worked.clone(), unix_ms()).and_then(|stored| Ok((stored, worked?)));
     // A store that has refused the run may be full.
     if matches!(result, Ok(_) | Err(BackupError::Store(_))) {
         match retention::delete_old(store, &node.config.backup, unix_ms()) {

@@ -2,21 +2,19 @@
 
 use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::cluster::{self, Cluster};
 use super::manifest::RunId;
 use super::{BackupError, run, unix_ms};
 use crate::client::{Pipeline, Reply};
-use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A pipeline that meets a transient error is sent again after each of these pauses, in milliseconds.
 const PAUSES_MS: [u64; 3] = [10, 100, 500];
-const PARTITION_PAUSE: Duration = Duration::from_secs(1);
 /// Time in which nothing was read is saved up to this much.
 const BURST: Duration = Duration::from_millis(10);
 
@@ -37,6 +35,11 @@ fn is_transient(reply: &Reply) -> bool {
 impl<'a> Session<'a> {
     pub(super) fn new(node: &'a Node, run: RunId, pacer: &'a Pacer) -> Self {
         Self { node, run, pacer, socket: None }
+    }
+
+    /// Closes its connection. The next request opens another.
+    pub(super) fn disconnect(&mut self) {
+        self.socket = None;
     }
 
     fn connect(&self) -> io::Result<BufReader<UnixStream>> {
@@ -70,8 +73,8 @@ impl Cluster for Session<'_> {
         unix_ms()
     }
 
-    fn view(&self) -> Arc<ClusterView> {
-        self.node.view.get()
+    fn node(&self) -> &Node {
+        self.node
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
@@ -93,7 +96,7 @@ impl Cluster for Session<'_> {
         std::thread::sleep(pause);
     }
 
-    fn pause(&mut self) {
-        std::thread::sleep(PARTITION_PAUSE);
+    fn pause(&mut self, time: Duration) {
+        std::thread::sleep(time);
     }
 }

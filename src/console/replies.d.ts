@@ -102,6 +102,7 @@ interface Resources
 interface BackupRun extends Partial<Numbers<"seconds" | "keys" | "bytes" | "new_bytes" | "unreadable_keys">> {
   run: string;
   began: string;
+  consistent?: boolean;
   error?: string;
 }
 

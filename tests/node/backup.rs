@@ -1,6 +1,7 @@
 //! Backups of real nodes to a directory and to an S3 server, and `annulus import --backup`.
 
 mod bucket;
+mod cuts;
 
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -460,8 +461,12 @@ fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
 
 #[test]
 fn a_backup_of_each_format_is_restored() {
-    for name in ["backup-1", "backup-2"] {
-        restore_fixture(&format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR")));
+    for (name, is_consistent) in [("backup-1", false), ("backup-2", false), ("backup-4", true)] {
+        let fixture = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));
+        restore_fixture(&fixture);
+        let list = Command::new(binary()).args(["admin", "backup", "list", "--backup", &fixture]).output().unwrap();
+        let last_column = if is_consistent { "yes" } else { "no" };
+        assert!(String::from_utf8_lossy(&list.stdout).trim_end().ends_with(last_column), "{list:?}");
     }
 }
 

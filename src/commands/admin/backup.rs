@@ -2,29 +2,33 @@
 //!
 //! VERSIONS and KEYS ask one replica of a partition, and `shard/execution/backup.rs` answers them. DUMP is a data command.
 //!
-//! Invariant: a reply has values only in the encodings of `annulus_rdb`, never in their stored form.
+//! Invariant: a reply has values only in the encodings of `annulus_rdb`, never in their stored form. The exception is KEYS
+//! with a cut, which only the node's own run knows.
 
 pub(crate) mod wire;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_engine::CutId;
 use annulus_object::value::tree::{Missing, NodeContent, Selection, Tree, TreeVersion};
 use annulus_rdb::stream::encode_part;
 
 use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
-use crate::commands::draft::{Content, Source};
+use crate::commands::draft::{Content, SiblingValues, Source};
 use crate::commands::dump::{unpack, value_of};
 use crate::commands::paged::OpenTree;
 use crate::commands::stream::transfer::items_of;
 use crate::commands::table::access::{ACCESS, RO};
 use crate::commands::table::{Access, Command, Route, Row, rows};
-use wire::{Dump, Input, Node, Sibling};
+use wire::{Dump, Input, Node, Sibling, Wanted};
 
 /// The most hashes in one KEYS, and page numbers in one DUMP.
 pub(crate) const HASHES_MAX: usize = 128;
 const NUMBERS_MAX: usize = 8192;
 /// A DUMP returns no further page beyond this size.
 pub(crate) const PAGE_BYTES_MAX: usize = 8 << 20;
+/// The first word of the error of a read whose cut is lost.
+pub(crate) const NO_CUT: &str = "NOCUT";
 const MISSING_PAGES_MAX: usize = 1024;
 
 pub(crate) static ROWS: &[Row] = rows! { Server:
@@ -39,11 +43,11 @@ static SUBCOMMANDS: &[Row] = rows! { Server:
             "Internal: returns a key's siblings, or some pages of a large collection.")
         .access(RO | ACCESS).tips(&["nondeterministic_output"]);
     "dyn.backup|help" 2 () [LOADING STALE] "0.2.0" => help();
-    "dyn.backup|keys" 5 () [ADMIN NOSCRIPT] "0.2.0"
-        => served(Command::DynBackupKeys, Route::Replica, "node partition hashes", "O(N) for N hashes",
-            "Internal: returns the names of keys in one replica.");
-    "dyn.backup|versions" 5 () [ADMIN NOSCRIPT] "0.2.0"
-        => served(Command::DynBackupVersions, Route::Replica, "node partition cursor", "O(1) for each step",
+    "dyn.backup|keys" -5 () [ADMIN NOSCRIPT] "0.2.0"
+        => served(Command::DynBackupKeys, Route::Replica, "node partition hashes [cut]", "O(N) for N hashes",
+            "Internal: returns the names of keys in one replica, or their records at a cut.");
+    "dyn.backup|versions" -5 () [ADMIN NOSCRIPT] "0.2.0"
+        => served(Command::DynBackupVersions, Route::Replica, "node partition cursor [cut]", "O(1) for each step",
             "Internal: returns the hashes and versions of the next keys in one replica.");
 };
 
@@ -73,6 +77,20 @@ pub(crate) fn cursor(args: Args<'_>) -> Result<u64, &'static str> {
     number(args[4]).ok_or("ERR invalid cursor")
 }
 
+/// The cut that VERSIONS or KEYS reads, if it names one.
+pub(crate) fn cut(args: Args<'_>) -> Result<Option<CutId>, &'static str> {
+    match &args[5..] {
+        [] => Ok(None),
+        [cut] => str::from_utf8(cut).ok().and_then(CutId::parse).map(Some).ok_or("ERR the cut is a positive number"),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+/// The keys and pages of KEYS with a cut.
+pub(crate) fn wanted(args: Args<'_>) -> Result<Vec<Wanted>, &'static str> {
+    wire::decode_wanted(args[4], HASHES_MAX).ok_or("ERR the keys and pages are malformed, or more than 128")
+}
+
 /// The hashes of KEYS.
 pub(crate) fn hashes(args: Args<'_>) -> Result<Vec<u128>, &'static str> {
     let hashes = (args[4].len() <= HASHES_MAX * wire::HASH_BYTES).then(|| Input::new(args[4]).all(Input::hash));
@@ -92,7 +110,16 @@ pub(crate) struct PageDump {
 }
 
 impl PageDump {
+    /// It selects the pages that have changed after a version, and those with some numbers, which ascend.
+    pub(crate) fn new(since: TreeVersion, numbers: Vec<u64>, expires_at_ms: u64) -> Self {
+        Self { since, numbers, expires_at_ms }
+    }
+
     pub(crate) fn reply(&self, tree: &Tree) -> Result<Vec<u8>, Missing> {
+        Ok(self.dump(tree)?.encode())
+    }
+
+    pub(crate) fn dump(&self, tree: &Tree) -> Result<Dump, Missing> {
         let Self { since, ref numbers, expires_at_ms } = *self;
         let selection = Selection { since, numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
         let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
@@ -100,7 +127,7 @@ impl PageDump {
             NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
             NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
         });
-        Ok(Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() }.encode())
+        Ok(Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() })
     }
 
     fn run(self, open: &mut OpenTree) -> Result<Vec<u8>, Missing> {
@@ -116,6 +143,17 @@ impl PageDump {
     }
 }
 
+/// A string or a small collection, as a dump has it.
+pub(crate) fn sibling_of(stored: &[u8], expires_at_ms: u64) -> Result<Sibling, Stop> {
+    Ok(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) })
+}
+
+/// The value that GET shows, followed by the siblings that it hides.
+pub(crate) fn with_rivals(shown: Sibling, rivals: &SiblingValues) -> Result<Vec<Sibling>, Stop> {
+    let hidden = rivals.hidden.iter().map(|(stored, expires_at_ms)| sibling_of(stored, *expires_at_ms));
+    std::iter::once(Ok(shown)).chain(hidden).collect()
+}
+
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let (since, numbers) = match &call.args[3..] {
         _ if call.scope.is_nested => return Err("ERR DYN.BACKUP is not allowed in a transaction".into()),
@@ -127,11 +165,8 @@ fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let Some(content) = call.key.content()? else { return call.reply.null() };
     let reply = match content {
         Content::Stored(stored) => {
-            let mut siblings = vec![Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) }];
-            for (stored, expires_at_ms) in call.key.rivals()?.hidden {
-                siblings.push(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(&stored)?) });
-            }
-            Dump::Siblings(siblings).encode()
+            let shown = sibling_of(stored, expires_at_ms)?;
+            Dump::Siblings(with_rivals(shown, &call.key.rivals()?)?).encode()
         }
         Content::Tree(_) => {
             // This commits the edits of earlier commands in the same round.

@@ -25,6 +25,7 @@ function runTable(runs) {
   return table("backups", newestFirst, ({ run }) => ({ key: run }), [
     text("Began", (row) => row.began),
     { title: "State", kind: "wide", cell: outcome },
+    text("Consistent", (row) => (row.error ? "" : row.consistent ? "yes" : "no")),
     figure("Took", (row) => row.seconds, format.seconds),
     figure("Keys", (row) => row.keys),
     figure("Size", (row) => row.bytes, format.bytes),

@@ -1,7 +1,8 @@
 //! The stored form of backups, which the server and `annulus-inspect` share. The caller supplies the [`store::Objects`].
 //!
 //! ```text
-//! runs/RUN                   manifest: each partition's layers, the keyspaces, the users and the function libraries
+//! runs/RUN                   manifest: each partition's layers, the keyspaces, the users and the function libraries;
+//!                            of a consistent run also the time of its cut
 //! checkpoints/RUN            the manifest of an unfinished run; at first it only marks that the run has begun
 //! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
 //! data/PARTITION/RUN.N       their contents

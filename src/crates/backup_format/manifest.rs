@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::BackupError;
@@ -239,19 +240,7 @@ impl Manifest {
 
     /// Reads a run's manifest. A newer format is refused.
     pub fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
-        Self::read_object(store, &run.manifest_name())
-    }
-
-    fn read_object(store: &Store, name: &str) -> Result<Self, BackupError> {
-        #[derive(Deserialize)]
-        struct Format {
-            format: u32,
-        }
-        let content = store.get(name)?;
-        if serde_json::from_slice(&content).is_ok_and(|Format { format }| format > FORMAT) {
-            return Err(BackupError::Refused(format!("a newer version has written {name}: upgrade this one")));
-        }
-        serde_json::from_slice(&content).map_err(|_| BackupError::malformed(name))
+        read_object(store, &run.manifest_name())
     }
 
     /// Stores it, which makes the run a backup. All its layers must be stored already.
@@ -292,6 +281,65 @@ impl Manifest {
     }
 }
 
+/// Reads a manifest or a checkpoint. A newer format is refused.
+fn read_object<T: DeserializeOwned>(store: &Store, name: &str) -> Result<T, BackupError> {
+    #[derive(Deserialize)]
+    struct Format {
+        format: u32,
+    }
+    let content = store.get(name)?;
+    if serde_json::from_slice(&content).is_ok_and(|Format { format }| format > FORMAT) {
+        return Err(BackupError::Refused(format!("a newer version has written {name}: upgrade this one")));
+    }
+    serde_json::from_slice(&content).map_err(|_| BackupError::malformed(name))
+}
+
+/// A manifest with the fields that version 0.3 does not know. That version ignores them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRun {
+    #[serde(flatten)]
+    manifest: Manifest,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cut: Option<StoredCut>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredCut {
+    unix_ms: u64,
+}
+
+impl StoredRun {
+    /// A run whose keys are all of the moment `cut_ms`, or else of different moments.
+    pub fn new(manifest: Manifest, cut_ms: Option<u64>) -> Self {
+        Self { manifest, cut: cut_ms.map(|unix_ms| StoredCut { unix_ms }) }
+    }
+
+    /// As [`Manifest::read`].
+    pub fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
+        read_object(store, &run.manifest_name())
+    }
+
+    /// As [`Manifest::write`].
+    pub fn write(&self, store: &Store) -> Result<(), BackupError> {
+        store.put(&self.manifest.run.manifest_name(), serde_json::to_vec(self).expect("its keys are text")).map(drop)
+    }
+
+    /// The fields that all versions know.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// The same, by value.
+    pub fn into_manifest(self) -> Manifest {
+        self.manifest
+    }
+
+    /// The moment of which all its keys are, in Unix milliseconds; `None` if the run is not consistent.
+    pub fn cut_ms(&self) -> Option<u64> {
+        self.cut.map(|cut| cut.unix_ms)
+    }
+}
+
 /// The saved progress of an unfinished run.
 pub struct Checkpoint {
     /// The unfinished run.
@@ -307,7 +355,7 @@ impl Checkpoint {
 
     /// The oldest comes first.
     pub fn list(store: &Store) -> Result<Vec<Self>, BackupError> {
-        let read = |run| match Manifest::read_object(store, &Self::name(run)) {
+        let read = |run| match read_object(store, &Self::name(run)) {
             Err(BackupError::Damaged(..)) => Ok(Self { run, manifest: None }),
             manifest => Ok(Self { run, manifest: Some(manifest?) }),
         };

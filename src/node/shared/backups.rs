@@ -1,10 +1,14 @@
 //! The state that a node's backup threads share with each other and with the metrics.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-#[derive(Debug, Default)]
+use annulus_engine::Cuts;
+
+#[derive(Debug)]
 pub(crate) struct Backups {
+    /// The cut of the run in progress, which the cores' engines follow.
+    pub(crate) cuts: Arc<Cuts>,
     /// The start of the newest backup in the store, in Unix milliseconds; 0 while none is known.
     pub(crate) newest_ms: AtomicU64,
     /// This node's runs that have failed.
@@ -26,6 +30,18 @@ pub(crate) struct BackupErrors {
 }
 
 impl Backups {
+    pub(crate) fn new(partitions: u32) -> Self {
+        Self {
+            cuts: Arc::new(Cuts::new(partitions)),
+            newest_ms: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            uploaded_bytes: AtomicU64::new(0),
+            running: Mutex::new(()),
+            requests: AtomicUsize::new(0),
+            errors: Mutex::default(),
+        }
+    }
+
     /// No holder blocks, so a core may take it.
     pub(crate) fn errors(&self) -> MutexGuard<'_, BackupErrors> {
         self.errors.lock().expect("a panic ends the process")

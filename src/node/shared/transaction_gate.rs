@@ -1,5 +1,5 @@
-//! Keeps the transactions of a standalone node apart from a FLUSHALL or a snapshot, which each core runs at its own moment
-//! (rule TX20). It is a readers-writer lock that nobody blocks on: the cores poll it.
+//! Keeps the transactions of a standalone node apart from a FLUSHALL, a snapshot or a backup's cut, which reach each core at
+//! its own moment (rule TX20). It is a readers-writer lock that nobody blocks on: the cores poll it.
 //!
 //! Invariant: a core enters before it tests the gate, and a command closes the gate before it tests for cores. So one of
 //! them sees the other, as in Dekker's algorithm.
@@ -27,7 +27,12 @@ impl TransactionGate {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.parts.load(SeqCst) > 0
+        self.parts() > 0
+    }
+
+    /// The parts that keep the gate closed.
+    pub(crate) fn parts(&self) -> usize {
+        self.parts.load(SeqCst)
     }
 
     pub(crate) fn enter(&self) {

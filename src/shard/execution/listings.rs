@@ -28,6 +28,12 @@ impl<D: Disk> Execution<D> {
                 let intents = &mut self.observers.intents;
                 range::list(core, self.store.engine_mut(), intents, self.transactions.outcomes(), request, out)
             }
+            Route::Replica if request.command() == Command::DynBackupKeys && request.args.len() > 5 => {
+                match backup::begin_reading_cut(core, self.store.engine(), &mut self.jobs, request, to) {
+                    Ok(()) => return Reply::Later,
+                    Err(text) => Err(text),
+                }
+            }
             Route::Replica if request.command() == Command::DynBackupKeys => {
                 match backup::named_entries(core, self.engine_mut(), request) {
                     Ok(entries) => {
@@ -38,7 +44,7 @@ impl<D: Disk> Execution<D> {
                     Err(text) => Err(text),
                 }
             }
-            Route::Replica => backup::list_versions(core, self.engine(), request, out),
+            Route::Replica => backup::list_versions(core, self.engine_mut(), request, out),
             _ => {
                 let (scans, mut store) = self.scans();
                 return scans.start(core, &mut store, request, to, out);

@@ -1,5 +1,6 @@
 //! Backups of simulated nodes into a store in memory: under seeded faults, of busy collections, and their retention.
 
+mod cuts;
 mod faults;
 mod store;
 
@@ -12,13 +13,12 @@ use annulus_rdb::Value;
 use super::nodes::{Fleet, context_in};
 use super::*;
 use crate::backup::cluster;
-use crate::backup::manifest::{Manifest, RunId};
+use crate::backup::manifest::{Manifest, RunId, StoredRun};
 use crate::backup::run::{Run, RunMode};
 use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, contents, retention, schedule};
 use crate::client::{Pipeline, Reply};
 use crate::config::backup::BackupConfig;
-use crate::node::view::cluster_view::ClusterView;
 
 const DAY_MS: u64 = 86_400_000;
 /// A run gets an error for a key with this value.
@@ -48,8 +48,8 @@ impl cluster::Cluster for Reader<'_> {
         self.now_ms
     }
 
-    fn view(&self) -> Arc<ClusterView> {
-        self.fleet.nodes[self.at.0].node.view.get()
+    fn node(&self) -> &Node {
+        &self.fleet.nodes[self.at.0].node
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
@@ -61,7 +61,8 @@ impl cluster::Cluster for Reader<'_> {
             (Some(Bug::ReadsOneReplica), _, Some(at)) => (bytes[at], bytes[at + 15]) = (b'1', b'1'),
             _ => {}
         }
-        let reads_keys = after(&bytes, b"DUMP").is_some();
+        let reads_keys =
+            after(&bytes, b"DUMP").is_some() || bytes.starts_with(b"*6\r\n$10\r\nDYN.BACKUP\r\n$4\r\nKEYS");
         self.fleet.nodes[node].clients[client].wire.extend(bytes);
         for _ in 0..100_000 {
             if reads_keys {
@@ -82,7 +83,9 @@ impl cluster::Cluster for Reader<'_> {
 
     fn pace(&mut self, _: usize) {}
 
-    fn pause(&mut self) {}
+    fn pause(&mut self, _: Duration) {
+        self.fleet.turn();
+    }
 }
 
 struct Backups {
@@ -110,6 +113,15 @@ impl Backups {
         node: usize,
         meanwhile: &mut dyn FnMut(&mut Fleet),
     ) -> Result<Manifest, BackupError> {
+        self.store_run(fleet, node, meanwhile).map(StoredRun::into_manifest)
+    }
+
+    fn store_run(
+        &mut self,
+        fleet: &mut Fleet,
+        node: usize,
+        meanwhile: &mut dyn FnMut(&mut Fleet),
+    ) -> Result<StoredRun, BackupError> {
         self.now_ms += 1;
         let (id, mut facts) = (RunId { began_ms: self.now_ms, random: 7 }, schedule::facts_of(&fleet.nodes[node].node));
         facts.members = self.members.clone().unwrap_or(facts.members);
@@ -118,7 +130,7 @@ impl Backups {
         let at = (node, fleet.nodes[node].connect(0));
         let mut reader = Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, meanwhile };
         run.check_origin(&mut reader, None)?;
-        let worked = run.work(&mut reader);
+        let worked = run.copy_all(&mut reader, |pass, reader| run.work(pass, reader));
         run.finish(worked, self.now_ms)
     }
 
@@ -164,6 +176,12 @@ fn write(fleet: &mut Fleet, node: usize, commands: &str) -> Vec<String> {
     let replies = fleet.ask((node, client), commands);
     assert!(replies.iter().all(|reply| !reply.starts_with('-')), "{commands}: {replies:?}");
     replies
+}
+
+/// Ends the cut of the first node's run, as a later cut would.
+fn lose_cut(fleet: &Fleet) {
+    let cuts = &fleet.nodes[0].node.backups.cuts;
+    cuts.end(cuts.begin());
 }
 
 fn string(text: &str) -> Value {
@@ -294,7 +312,8 @@ fn words(numbers: impl Iterator<Item = usize>, word: impl Fn(usize) -> String) -
     numbers.map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica.
+/// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica. The
+/// standalone node loses its cuts, and so reads the keys while they change too.
 #[test]
 #[ignore = "slow"]
 fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
@@ -308,6 +327,7 @@ fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
         for runner in 0..nodes {
             let mut awaited = 0;
             let mut change = |fleet: &mut Fleet| {
+                lose_cut(fleet);
                 let replies = fleet.nodes[writer.0].replies(writer.1);
                 assert!(replies.iter().all(|reply| !reply.starts_with('-')), "{replies:?}");
                 awaited -= replies.len();

@@ -6,9 +6,11 @@
 //!
 //! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
 //! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
+//!   at a cut  bytes (a stored record; none if there was no value)+                   for the first that were wanted
 //! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
 //!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
 //! selection number (version) │ number*
+//! wanted    (0 │ hash  or  1 │ number (tree) │ number (of a page))*
 //! ```
 
 use std::hash::Hasher;
@@ -24,7 +26,11 @@ fn put_page(out: &mut Vec<u8>, id: PageId) {
 }
 
 fn take_page(input: &mut Input<'_>) -> Option<PageId> {
-    Some(PageId { number: input.number().filter(|number| number >> 48 == 0u64)?, version: input.number()? })
+    Some(PageId { number: take_page_number(input)?, version: input.number()? })
+}
+
+fn take_page_number(input: &mut Input<'_>) -> Option<u64> {
+    input.number().filter(|number| number >> 48 == 0u64)
 }
 
 /// A hash of some numbers that is above 1. Backups store it, so a change makes them upload everything once.
@@ -52,6 +58,46 @@ pub(super) fn decode_selection(bytes: &[u8], numbers_max: usize) -> Option<(Tree
     let mut input = (bytes.len() <= 10 * numbers_max).then_some(Input::new(bytes))?;
     let (since, numbers) = (input.number()?, input.all(Input::number)?);
     (numbers.len() <= numbers_max && numbers.is_sorted()).then_some((since, numbers))
+}
+
+/// A record that KEYS reads from a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    /// The key with this hash.
+    Key(u128),
+    /// The page with this number.
+    Page(TreeId, u64),
+}
+
+pub(crate) fn encode_wanted(wanted: &[Wanted]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for record in wanted {
+        match *record {
+            Wanted::Key(hash) => {
+                out.push(0);
+                put_hash(&mut out, hash);
+            }
+            Wanted::Page(tree, number) => {
+                out.push(1);
+                put_varint(&mut out, tree.0);
+                put_varint(&mut out, number);
+            }
+        }
+    }
+    out
+}
+
+pub(super) fn decode_wanted(bytes: &[u8], count_max: usize) -> Option<Vec<Wanted>> {
+    const ITEM_BYTES_MAX: usize = 32;
+    if bytes.len() > ITEM_BYTES_MAX * count_max {
+        return None;
+    }
+    let wanted = Input::new(bytes).all(|input| match input.byte()? {
+        0 => input.hash().map(Wanted::Key),
+        1 => Some(Wanted::Page(TreeId(input.number()?), take_page_number(input)?)),
+        _ => None,
+    });
+    wanted.filter(|wanted| (1..=count_max).contains(&wanted.len()))
 }
 
 /// A node of a large collection's tree.

@@ -210,7 +210,13 @@ fn a_resumed_run_whose_layers_are_replaced_is_no_lost_manifest() {
 
 #[test]
 fn an_unreadable_key_keeps_its_last_version_and_is_reported() {
-    let (mut fleet, mut backups) = (Fleet::new(1, 1), Backups::new());
+    // A cut's reader learns a key's name from its record.
+    keeps_and_reports_unreadable_keys(1, "a key of partition 0: ERR");
+    keeps_and_reports_unreadable_keys(3, "key \"{06S}c\" of database 0: ERR");
+}
+
+fn keeps_and_reports_unreadable_keys(nodes: usize, cause: &str) {
+    let (mut fleet, mut backups) = (Fleet::new(nodes, 1), Backups::new());
     write(&mut fleet, 0, "MSET {06S}a old {06S}b old");
     backups.run(&mut fleet, 0);
     for round in 0..8 {
@@ -223,7 +229,7 @@ fn an_unreadable_key_keeps_its_last_version_and_is_reported() {
         );
         assert!(manifest.partitions[0].layers.len() <= if round == 7 { 1 } else { 3 });
         let error = contents::verify(&backups.store).unwrap().fault_of_newest.unwrap().to_string();
-        assert!(error.contains("all keys but 2") && error.contains("key \"{06S}c\" of database 0: ERR"), "{error}");
+        assert!(error.contains("all keys but 2") && error.contains(cause), "{error}");
     }
     write(&mut fleet, 0, "SET {06S}a new; DEL {06S}c");
     assert_eq!(backups.run(&mut fleet, 0).require_complete(), Ok(()));

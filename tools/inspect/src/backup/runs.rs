@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use annulus_backup_format::contents;
-use annulus_backup_format::manifest::{Checkpoint, ClusterFacts, Manifest};
+use annulus_backup_format::manifest::{Checkpoint, ClusterFacts, Manifest, StoredRun};
 use annulus_node_meta::small_file::Kind;
 use serde_json::{Value, json};
 
@@ -20,14 +20,14 @@ const LIBRARIES_BYTES_MAX: usize = Kind::USERS.bytes_max() as usize;
 pub(crate) fn list(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let store = open(path);
     let mut findings = Findings::default();
-    let mut table = Table::new(&["run", "ended", "keys", "unreadable", "layers", "size"]);
+    let mut table = Table::new(&["run", "ended", "keys", "unreadable", "layers", "size", "consistent"]);
     let (mut runs, mut newest) = (Vec::new(), None);
     for run in Manifest::list(&store)? {
-        match Manifest::read(&store, run) {
-            Ok(manifest) => {
-                table.row(row(&manifest));
-                runs.push(run_json(&manifest));
-                newest = Some(manifest);
+        match StoredRun::read(&store, run) {
+            Ok(stored) => {
+                table.row(row(&stored));
+                runs.push(run_json(&stored));
+                newest = Some(stored.into_manifest());
             }
             Err(error) => note(path, error, &mut findings)?,
         }
@@ -55,7 +55,8 @@ fn bytes_of(manifest: &Manifest) -> u64 {
     manifest.layers().map(|(_, bytes)| bytes).sum()
 }
 
-fn row(manifest: &Manifest) -> [String; 6] {
+fn row(stored: &StoredRun) -> [String; 7] {
+    let manifest = stored.manifest();
     [
         manifest.run.to_string(),
         text::time(manifest.ended_ms),
@@ -63,6 +64,7 @@ fn row(manifest: &Manifest) -> [String; 6] {
         manifest.unreadable_keys().to_string(),
         manifest.layers().count().to_string(),
         text::bytes(bytes_of(manifest)),
+        if stored.cut_ms().is_some() { "yes" } else { "no" }.to_owned(),
     ]
 }
 
@@ -89,7 +91,8 @@ fn write_cluster(manifest: &Manifest, out: &mut dyn Write) -> io::Result<()> {
     libraries(cluster).iter().try_for_each(|line| writeln!(out, "  library {line}"))
 }
 
-fn run_json(manifest: &Manifest) -> Value {
+fn run_json(stored: &StoredRun) -> Value {
+    let manifest = stored.manifest();
     let cluster = &manifest.cluster;
     let keyspaces = cluster.keyspaces.iter().map(|keyspace| {
         json!({ "database": keyspace.database, "prefix": text::escape(&keyspace.prefix), "policy": keyspace.policy })
@@ -107,6 +110,7 @@ fn run_json(manifest: &Manifest) -> Value {
         "keyspaces": keyspaces.collect::<Value>(),
         "users": users(cluster),
         "libraries": libraries(cluster),
+        "cut_ms": stored.cut_ms(),
     })
 }
 

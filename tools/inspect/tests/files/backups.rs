@@ -42,6 +42,13 @@ fn streams_and_field_expiries_are_shown() {
 }
 
 #[test]
+fn the_list_has_the_time_of_a_cut() {
+    let cut_ms =
+        |name| inspect_in(&fixture(name), &["ls", "--json", "."]).expect(0).json()["runs"][0]["cut_ms"].as_u64();
+    assert_eq!([cut_ms("backup-3").is_some(), cut_ms("backup-4").is_some()], [false, true]);
+}
+
+#[test]
 fn each_damaged_or_missing_object_is_named() {
     let objects = contents(&fixture("backup-3"));
     for (damaged, _) in &objects {
