@@ -212,11 +212,7 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<(StoredRun, Cons
     let result = run.finish(worked.clone(), unix_ms()).and_then(|stored| Ok((stored, worked?)));
     // A store that has refused the run may be full.
     if matches!(result, Ok(_) | Err(BackupError::Store(_))) {
-        match retention::delete_old(store, &node.config.backup, unix_ms()) {
-            Ok(0) => {}
-            Ok(runs) => tracing::info!(runs, "old backups were deleted"),
-            Err(error) => tracing::warn!(%error, "old backups cannot be deleted"),
-        }
+        retention::apply(node, store, unix_ms());
     }
     result
 }

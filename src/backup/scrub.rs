@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::BackupError;
 use super::layer::Layer;
 use super::manifest::{Manifest, PartitionBackup};
+use super::retention::Deletes;
 use super::store::Store;
 
 /// The runs reread the whole backup within this time.
@@ -33,9 +34,24 @@ impl StoredLayers {
         if listed == bytes { Ok(()) } else { layer.check(store) }
     }
 
+    /// Deletes all garbage that it can, and then fails if the store has refused some.
     pub(super) fn delete(&self, store: &Store, is_garbage: impl Fn(Layer) -> bool) -> Result<(), BackupError> {
+        let mut deletes = Deletes::default();
+        self.delete_with(store, &mut deletes, is_garbage)?;
+        deletes.finish()
+    }
+
+    pub(super) fn delete_with(
+        &self,
+        store: &Store,
+        deletes: &mut Deletes,
+        is_garbage: impl Fn(Layer) -> bool,
+    ) -> Result<(), BackupError> {
         let garbage = self.0.iter().filter(|(layer, _)| is_garbage(**layer));
-        garbage.flat_map(|(_, objects)| objects).try_for_each(|(name, _)| store.delete(name))
+        for (name, _) in garbage.flat_map(|(_, objects)| objects) {
+            deletes.attempt(name, || store.delete(name))?;
+        }
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod cuts;
+mod mock;
 
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

@@ -19,6 +19,8 @@ pub(crate) struct Backups {
     /// The DYN.ADMIN BACKUP requests in progress.
     pub(crate) requests: AtomicUsize,
     errors: Mutex<BackupErrors>,
+    /// The time and the error of this node's last deletion of old backups, if that has failed.
+    retention_error: Mutex<Option<(u64, String)>>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +41,7 @@ impl Backups {
             running: Mutex::new(()),
             requests: AtomicUsize::new(0),
             errors: Mutex::default(),
+            retention_error: Mutex::default(),
         }
     }
 
@@ -47,11 +50,22 @@ impl Backups {
         self.errors.lock().expect("a panic ends the process")
     }
 
-    /// The fault that lasts now. A later run of any node ends that of a failed run.
+    /// No holder blocks, so a core may take it.
+    pub(crate) fn retention_error(&self) -> MutexGuard<'_, Option<(u64, String)>> {
+        self.retention_error.lock().expect("a panic ends the process")
+    }
+
+    /// The gravest fault that lasts now. A later run of any node ends that of a failed run, and that of a failed deletion,
+    /// which that node then tries itself.
     pub(crate) fn error(&self) -> Option<String> {
+        let newest_ms = self.newest_ms.load(Ordering::Relaxed);
+        let if_current = |error: &Option<(u64, String)>| match error {
+            Some((at_ms, text)) if *at_ms >= newest_ms => Some(text.clone()),
+            _ => None,
+        };
+        let of_retention = if_current(&self.retention_error());
         let errors = self.errors();
-        let of_run = errors.of_run.as_ref().filter(|(at_ms, _)| *at_ms >= self.newest_ms.load(Ordering::Relaxed));
-        errors.of_store.as_ref().or(of_run.map(|(_, text)| text)).cloned()
+        errors.of_store.clone().or_else(|| if_current(&errors.of_run)).or(of_retention)
     }
 
     /// The age of the newest backup, if one is known.

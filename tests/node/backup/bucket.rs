@@ -1,14 +1,17 @@
-//! A bucket with Object Lock behind a private certificate authority, whose keys expire during a run.
+//! Buckets that lock their objects, have a private certificate authority, or whose keys expire during a run.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use annulus_net::tls::{CertificateChain, ClientAuthentication, ServerSettings};
 use support::directory::Directory;
+use support::wait_until;
 use tokio_rustls::rustls::{ServerConnection, StreamOwned};
 
+use super::mock::{self, Response};
 use super::{ask, fails, start, succeeds};
 use crate::tls::{authority, issue};
 
@@ -25,49 +28,19 @@ impl Bucket {
         std::fs::write(&self.credentials, text).expect("it can be written");
     }
 
-    fn reply(&mut self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let error = |status, code| (status, format!("<Error><Code>{code}</Code><Message>no</Message></Error>").into());
-        let [method, path, ..] = head.split(' ').collect::<Vec<_>>()[..] else { return error(400, "Malformed") };
-        let name = path.trim_start_matches("/bucket/").to_owned();
-        match (method, path.split_once("prefix=")) {
-            _ if head.contains("Credential=first/") && self.objects.len() >= 2 => {
-                self.refusals += 1;
-                if self.refusals == 6 {
-                    self.write_credentials("second");
-                }
-                error(400, "ExpiredToken")
+    fn reply(&mut self, head: &str, body: Vec<u8>) -> Response {
+        if head.contains("Credential=first/") && self.objects.len() >= 2 {
+            self.refusals += 1;
+            if self.refusals == 6 {
+                self.write_credentials("second");
             }
-            ("PUT", _) if !head.contains("x-amz-checksum-") => error(400, "MissingContentMD5"),
-            ("PUT", _) => {
-                self.objects.insert(name, body);
-                (200, Vec::new())
-            }
-            ("DELETE", _) => self.objects.remove(&name).map_or(error(404, "NoSuchKey"), |_| (204, Vec::new())),
-            (_, Some((_, prefix))) => {
-                let below = self.objects.iter().filter(|(name, _)| name[..4] == prefix[..4]);
-                let time = "<LastModified>2027-01-01T00:00:00Z</LastModified>";
-                let rows = below
-                    .map(|(name, it)| format!("<Contents><Key>{name}</Key><Size>{}</Size>{time}</Contents>", it.len()));
-                (200, format!("<ListBucketResult>{}</ListBucketResult>", rows.collect::<String>()).into())
-            }
-            _ => self.objects.get(&name).map_or(error(404, "NoSuchKey"), |content| (200, content.clone())),
+            return mock::error(400, "ExpiredToken");
         }
-    }
-}
-
-fn serve(stream: impl Read + Write, bucket: &std::sync::Mutex<Bucket>) -> io::Result<()> {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
-    while stream.read_line(&mut head)? > 0 {
-        if head.ends_with("\r\n\r\n") {
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            let mut body = vec![0; length.unwrap_or(0)];
-            stream.read_exact(&mut body)?;
-            let (status, body) = bucket.lock().expect("no thread panics").reply(&std::mem::take(&mut head), body);
-            let head = format!("HTTP/1.1 {status} -\r\nETag: \"1\"\r\nContent-Length: {}\r\n\r\n", body.len());
-            stream.get_mut().write_all(&[head.into(), body].concat())?;
+        if head.starts_with("PUT") && !head.contains("x-amz-checksum-") {
+            return mock::error(400, "MissingContentMD5");
         }
+        mock::bucket_reply(&mut self.objects, head, body)
     }
-    Ok(())
 }
 
 #[test]
@@ -79,14 +52,11 @@ fn a_run_adds_checksums_trusts_a_private_authority_and_waits_for_new_keys() {
     let bucket = Bucket { objects: BTreeMap::new(), credentials: path.join("keys"), refusals: 0 };
     bucket.write_credentials("first");
     std::fs::write(path.join("ca.crt"), authority.certificate()).unwrap();
-    let (listener, bucket) = (TcpListener::bind("127.0.0.1:0").unwrap(), &*Box::leak(Box::new(bucket.into())));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let bucket: &Mutex<Bucket> = Box::leak(Box::new(bucket.into()));
     let (address, path) = (listener.local_addr().unwrap(), path.display());
-    std::thread::spawn(move || {
-        for socket in listener.incoming().flatten() {
-            let stream = StreamOwned::new(ServerConnection::new(tls.rustls_config()).unwrap(), socket);
-            std::thread::spawn(move || serve(stream, bucket));
-        }
-    });
+    let encrypt = move |socket| StreamOwned::new(ServerConnection::new(tls.rustls_config()).unwrap(), socket);
+    mock::listen(listener, encrypt, move |head, body| bucket.lock().unwrap().reply(head, body));
     let place = format!("s3://bucket --backup-endpoint https://{address} --backup-credentials-file {path}/keys");
     let trusted = format!("{place} --backup-ca-file {path}/ca.crt");
     let node = start(&directory, "node", &format!("--backup-every never --backup-to {trusted}"));
@@ -95,4 +65,33 @@ fn a_run_adds_checksums_trusts_a_private_authority_and_waits_for_new_keys() {
     assert!(bucket.lock().unwrap().refusals >= 6);
     succeeds(node.port, &format!("import --verify-only --backup {trusted}"));
     assert!(fails(node.port, &format!("import --backup {place}")).contains("backup-ca-file names"));
+}
+
+#[test]
+fn a_refused_delete_shows_in_the_status_and_the_log_until_it_succeeds() {
+    let directory = Directory::new("backup-locked");
+    let keys = directory.path().join("keys");
+    std::fs::write(&keys, "aws_access_key_id = id\naws_secret_access_key = made-up\n").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let objects = Arc::new(Mutex::new(BTreeMap::new()));
+    let is_locked = Arc::new(AtomicBool::new(true));
+    let lock = Arc::clone(&is_locked);
+    let reply = move |head: &str, body| {
+        if head.starts_with("DELETE") && lock.load(Ordering::Relaxed) {
+            return mock::error(403, "RetentionPolicyNotMet");
+        }
+        mock::bucket_reply(&mut objects.lock().unwrap(), head, body)
+    };
+    mock::listen(listener, |socket| socket, reply);
+    let access = format!("--backup-endpoint http://{address} --backup-credentials-file {}", keys.display());
+    let node = start(&directory, "node", &format!("--backup-every never --backup-to s3://bucket {access}"));
+    ask(&mut node.client(), "SET a 1");
+    succeeds(node.port, "admin backup now");
+    let status = succeeds(node.port, "admin status");
+    assert!(status.contains("old backups cannot be deleted") && status.contains("RetentionPolicyNotMet"), "{status}");
+    wait_until("the log", || node.said().contains("old backups cannot be deleted"));
+    is_locked.store(false, Ordering::Relaxed);
+    succeeds(node.port, "admin backup now");
+    assert!(!succeeds(node.port, "admin status").contains("cannot be deleted"));
 }

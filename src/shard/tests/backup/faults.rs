@@ -172,6 +172,40 @@ fn a_restore_goes_past_any_damaged_object_and_the_next_run_repairs_it() {
 }
 
 #[test]
+fn retention_goes_past_locked_objects_and_keeps_the_layers_that_they_name() {
+    let mut scene = Scene::new(1, 0);
+    let mut manifests = Vec::new();
+    for _ in 0..8 {
+        scene.change(2);
+        // No run needs the layers of another one.
+        scene.backups.mode = RunMode::Full;
+        let manifest = scene.backups.run(&mut scene.fleet, 0);
+        scene.history.insert(manifest.run, scene.model.clone());
+        manifests.push(manifest);
+        scene.backups.now_ms += DAY_MS;
+    }
+    Checkpoint::write(&scene.backups.store, &manifests[0]).unwrap();
+    let index_of = |day: usize, partition| Layer { partition, run: manifests[day].run }.name("index");
+    scene.state().locked =
+        [format!("checkpoints/{}", manifests[0].run), manifests[1].run.manifest_name(), index_of(2, 0)].into();
+
+    let error = retention::delete_old(&scene.backups.store, &keeping(1), scene.backups.now_ms).unwrap_err();
+    assert!(error.to_string().contains("refuses 3 of the deletes, first of the checkpoint"), "{error}");
+    let stored = Manifest::list(&scene.backups.store).unwrap();
+    assert_eq!(stored, [1, 6, 7].map(|day| manifests[day].run));
+    assert!(scene.restores_equal(None));
+    assert_eq!(scene.backups.keys(&manifests[0]), scene.history[&manifests[0].run]);
+    let mut leftovers = scene.leftovers();
+    leftovers.retain(|name| !name.contains(&manifests[0].run.to_string()));
+    assert_eq!(leftovers, [index_of(2, 0)]);
+
+    scene.state().locked.clear();
+    retention::delete_old(&scene.backups.store, &keeping(1), scene.backups.now_ms).unwrap();
+    assert_eq!(Manifest::list(&scene.backups.store).unwrap(), stored[1..]);
+    assert_eq!(scene.leftovers(), [""; 0]);
+}
+
+#[test]
 fn failed_runs_upload_each_partition_once() {
     let mut scene = Scene::new(1, 0);
     scene.change(12);

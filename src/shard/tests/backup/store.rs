@@ -1,6 +1,6 @@
 //! A store in memory with simulated time, which fails a chosen request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub(super) struct State {
     pub(super) fault: Option<(usize, Injected)>,
     /// Uploads below this prefix are refused.
     pub(super) refused: Option<&'static str>,
+    /// Deletes of these objects are refused.
+    pub(super) locked: BTreeSet<String>,
     /// A deliberate bug: the client takes its own upload for the stored object.
     pub(super) skips_read_back: bool,
     uploaded: Option<Vec<u8>>,
@@ -136,7 +138,11 @@ impl Objects for MemoryStore {
     }
 
     fn delete(&self, name: &str) -> Result<(), Fault> {
-        self.state().write(name, None)
+        let mut state = self.state();
+        if state.locked.contains(name) {
+            return fault(FaultKind::Refused);
+        }
+        state.write(name, None)
     }
 
     fn wait(&self, pause: Duration) -> Duration {
