@@ -283,7 +283,7 @@ struct NodeFlags {
     /// The bucket's region [default: us-east-1]
     #[arg(long, value_name = "NAME")]
     backup_region: Option<String>,
-    /// A file with aws_access_key_id and aws_secret_access_key
+    /// A file with aws_access_key_id and aws_secret_access_key [default: the AWS_ variables]
     #[arg(long, value_name = "FILE")]
     backup_credentials_file: Option<String>,
     /// The authorities of the store's certificate, as PEM [default: the system's]

@@ -7,6 +7,7 @@
 //! that other machines can reach has a password or `insecure`. Errors name the key and its origin: file and line, or
 //! the flag.
 
+pub(crate) mod aws;
 pub(crate) mod backup;
 pub(crate) mod client;
 mod cluster;

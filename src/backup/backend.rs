@@ -15,8 +15,9 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig, RetryError};
 
-use super::credentials::Credentials;
+use super::credentials::{self, temporary};
 use super::store::{Fault, FaultKind, Objects};
+use crate::config::aws::{CredentialSource, Credentials};
 use crate::config::backup::{S3Access, Target};
 use crate::node::files::certificates::read_pem;
 
@@ -44,7 +45,8 @@ struct Client {
 /// The settings that may change during a run.
 #[derive(PartialEq, Eq)]
 struct ClientSettings {
-    credentials: Option<Credentials>,
+    /// `None` for a directory.
+    credentials: Option<CredentialSource>,
     /// A bucket with Object Lock demands a checksum header, and some S3-compatible stores refuse one.
     sends_checksums: bool,
 }
@@ -58,7 +60,7 @@ fn element<'a>(xml: &'a str, name: &str) -> &'a str {
 }
 
 /// An error with all its causes. Of an XML body only the code and the message stay: the rest may repeat the session token.
-fn describe(error: &(dyn Error + 'static)) -> String {
+pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
     let add = |text: String, cause: String| if text.contains(&cause) { text } else { format!("{text}: {cause}") };
     let mut text = causes(error).map(ToString::to_string).fold(error.to_string(), add);
     if let Some(at) = ["<?xml", "<Error"].iter().filter_map(|start| text.find(start)).min() {
@@ -71,7 +73,7 @@ fn describe(error: &(dyn Error + 'static)) -> String {
 }
 
 /// The status of the store's reply, and S3's error code if it has a body.
-fn response(error: &object_store::Error) -> Option<(u16, Option<&str>)> {
+pub(super) fn response(error: &object_store::Error) -> Option<(u16, Option<&str>)> {
     let failure = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>())?;
     Some((failure.status()?.as_u16(), failure.body().filter(|body| !body.is_empty()).map(|body| element(body, "Code"))))
 }
@@ -92,6 +94,26 @@ fn kind_of(error: &object_store::Error, is_directory: bool) -> FaultKind {
     }
 }
 
+fn with_credentials(
+    builder: AmazonS3Builder,
+    source: &CredentialSource,
+    options: &ClientOptions,
+) -> object_store::Result<AmazonS3Builder> {
+    Ok(match source {
+        CredentialSource::Keys(Credentials { key_id, secret_key, token }) => {
+            let builder = builder.with_access_key_id(key_id).with_secret_access_key(secret_key);
+            token.iter().fold(builder, AmazonS3Builder::with_token)
+        }
+        CredentialSource::WebIdentity(identity) => {
+            let provider = temporary::of_web_identity(identity, builder.clone(), options)?;
+            builder.with_credentials(provider)
+        }
+        CredentialSource::Container(endpoint) => builder.with_credentials(temporary::of_container(endpoint, options)?),
+        // A builder without credentials asks the metadata service.
+        CredentialSource::InstanceRole => builder,
+    })
+}
+
 fn bucket_of(bucket: &str, access: &S3Access, settings: &ClientSettings) -> Result<impl ObjectStore + use<>, String> {
     let mut builder = AmazonS3Builder::new()
         .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
@@ -104,20 +126,15 @@ fn bucket_of(bucket: &str, access: &S3Access, settings: &ClientSettings) -> Resu
     if settings.sends_checksums {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    match &settings.credentials {
-        Some(Credentials { key_id, secret_key, token }) => {
-            builder = builder.with_access_key_id(key_id).with_secret_access_key(secret_key);
-            builder = token.iter().fold(builder, AmazonS3Builder::with_token);
-        }
-        None => assert!(access.instance_role, "without keys, the builder asks the metadata service"),
-    }
+    let source = settings.credentials.as_ref().expect("a bucket has a source of credentials");
     let build = |authorities: Option<Vec<Certificate>>| {
         let options = ClientOptions::new()
             .with_timeout(TRANSFER_TIMEOUT)
             .with_allow_http(access.is_plain())
             .with_no_system_certificates(authorities.is_some());
         let options = authorities.into_iter().flatten().fold(options, ClientOptions::with_root_certificate);
-        builder.clone().with_client_options(options).build().map_err(|error| describe(&error))
+        let builder = with_credentials(builder.clone(), source, &options).map_err(|error| describe(&error))?;
+        builder.with_client_options(options).build().map_err(|error| describe(&error))
     };
     let Some(path) = &access.ca_file else {
         // A system without certificates gets Mozilla's.
@@ -134,8 +151,11 @@ fn bucket_of(bucket: &str, access: &S3Access, settings: &ClientSettings) -> Resu
 
 impl ClientSettings {
     fn read(target: &Target, sends_checksums: bool) -> Result<Self, String> {
-        let file = if let Target::Bucket { access, .. } = target { access.credentials_file.as_deref() } else { None };
-        Ok(Self { credentials: file.map(Credentials::read).transpose()?, sends_checksums })
+        let credentials = match target {
+            Target::Directory(_) => None,
+            Target::Bucket { access, .. } => Some(credentials::source_of(access)?),
+        };
+        Ok(Self { credentials, sends_checksums })
     }
 
     fn connect(self, target: &Target) -> Result<Arc<Client>, String> {
@@ -207,12 +227,29 @@ impl Backend {
             let (kind, text) = (kind_of(&error, self.identity.is_some()), describe(&error));
             let lacks_checksum = matches!(response(&error), Some((400, _)))
                 && ["checksum", "md5"].iter().any(|word| text.to_ascii_lowercase().contains(word));
-            Fault { kind: if self.renew(&client, lacks_checksum) { FaultKind::Busy } else { kind }, text }
+            if self.renew(&client, lacks_checksum) {
+                return Fault { kind: FaultKind::Busy, text };
+            }
+            if matches!(response(&error), Some((_, Some(code))) if STALE_CREDENTIALS.contains(&code)) {
+                self.forget_temporary_keys();
+            }
+            Fault { kind, text }
         })
     }
 
+    /// Lets the next request ask for new keys. The store may refuse them before their time, as when the clocks differ.
+    fn forget_temporary_keys(&self) {
+        let mut client = self.client.lock().expect("a panic ends the process");
+        if let Some(CredentialSource::WebIdentity(_) | CredentialSource::Container(_)) = client.settings.credentials
+            && let Ok(settings) = ClientSettings::read(&self.target, client.settings.sends_checksums)
+            && let Ok(renewed) = settings.connect(&self.target)
+        {
+            *client = renewed;
+        }
+    }
+
     /// Reads the credentials again after a failure. Returns whether the next request has other settings.
-    fn renew(&self, failed: &Arc<Client>, lacks_checksum: bool) -> bool {
+    fn renew(&self, failed: &Client, lacks_checksum: bool) -> bool {
         let mut client = self.client.lock().expect("a panic ends the process");
         // A file that cannot be read may be half written. The next failure reads it again.
         if let Ok(settings) = ClientSettings::read(&self.target, client.settings.sends_checksums || lacks_checksum)
@@ -221,7 +258,7 @@ impl Backend {
         {
             *client = renewed;
         }
-        !Arc::ptr_eq(&client, failed)
+        client.settings != failed.settings
     }
 }
 

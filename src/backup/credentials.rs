@@ -1,24 +1,32 @@
-//! Reads the keys of an S3-compatible store from a file like `~/.aws/credentials`.
+//! Chooses the source of an S3-compatible store's keys, and reads them from a file like `~/.aws/credentials`.
 //!
 //! Invariant: no error quotes the file.
+
+pub(super) mod temporary;
 
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
+use crate::config::aws::{CredentialSource, Credentials};
+use crate::config::backup::S3Access;
 use crate::config::text_file;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-#[derive(PartialEq, Eq)]
-pub(super) struct Credentials {
-    pub(super) key_id: String,
-    pub(super) secret_key: String,
-    pub(super) token: Option<String>,
+/// The settings come before the environment.
+pub(super) fn source_of(access: &S3Access) -> Result<CredentialSource, String> {
+    if let Some(path) = &access.credentials_file {
+        Credentials::read(path).map(CredentialSource::Keys)
+    } else if access.instance_role {
+        Ok(CredentialSource::InstanceRole)
+    } else {
+        CredentialSource::of_environment()
+    }
 }
 
 impl Credentials {
-    pub(super) fn read(path: &Path) -> Result<Self, String> {
+    fn read(path: &Path) -> Result<Self, String> {
         let read = || {
             let mut bytes = Vec::new();
             let file = std::fs::File::open(path).map_err(|error| error.to_string())?;

@@ -6,6 +6,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::aws::CredentialSource;
 use super::parse;
 use super::source::{ConfigError, Sources};
 
@@ -35,7 +36,7 @@ pub(crate) struct S3Access {
     /// The bucket's region [default: us-east-1]
     #[arg(long = "backup-region", value_name = "NAME", requires = "backup")]
     pub(crate) region: Option<String>,
-    /// A file with aws_access_key_id and aws_secret_access_key, as in ~/.aws/credentials
+    /// A file with aws_access_key_id and aws_secret_access_key, as in ~/.aws/credentials [default: the AWS_ variables]
     #[arg(long = "backup-credentials-file", value_name = "FILE", requires = "backup")]
     pub(crate) credentials_file: Option<PathBuf>,
     /// Take the credentials from this machine's EC2 instance role
@@ -89,8 +90,11 @@ impl Target {
         if access.ca_file.is_some() && access.is_plain() {
             return Err("backup-ca-file needs a backup-endpoint that begins with https://".into());
         }
-        if access.credentials_file.is_some() == access.instance_role {
-            return Err("a bucket needs either backup-credentials-file or backup-instance-role".into());
+        if access.credentials_file.is_some() && access.instance_role {
+            return Err("a bucket takes either backup-credentials-file or backup-instance-role, not both".into());
+        }
+        if access.credentials_file.is_none() && !access.instance_role {
+            CredentialSource::of_environment()?;
         }
         Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: prefix.to_owned(), access })
     }

@@ -98,7 +98,8 @@ pub(super) const KEYS: &[Key] = &[
     key("backup", "backup-rate", "bytes that a run reads in a second; a key counts as at least 1 KiB"),
     key("backup", "backup-endpoint", "the URL of an S3-compatible store").by_default("Amazon S3"),
     key("backup", "backup-region", "the bucket's region"),
-    key("backup", "backup-credentials-file", "the store's keys, as in `~/.aws/credentials`").by_default("none"),
+    key("backup", "backup-credentials-file", "the store's keys, as in `~/.aws/credentials`")
+        .by_default("the `AWS_` variables"),
     key("backup", "backup-ca-file", "the authorities of the store's certificate, as PEM")
         .by_default("the system's, else Mozilla's"),
     key("backup", "backup-instance-role", "take the keys from the machine's EC2 metadata service instead"),

@@ -1,6 +1,7 @@
 //! Backups of real nodes to a directory and to an S3 server, and `annulus import --backup`.
 
 mod bucket;
+mod credentials;
 mod cuts;
 mod mock;
 
@@ -440,7 +441,7 @@ fn a_damaged_record_is_reported_and_stops_no_other_key() {
 fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
     let directory = Directory::new("backup-settings");
     for (flags, why) in [
-        ("--backup-to s3://bucket", "needs either backup-credentials-file or backup-instance-role"),
+        ("--backup-to s3://bucket", "a bucket needs credentials"),
         ("--backup-to https://user:hidden@store/bucket", "a store's URL goes into backup-endpoint"),
         (
             "--backup-to s3://b --backup-credentials-file k --backup-endpoint http://user:hidden@store",

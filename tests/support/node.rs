@@ -140,6 +140,12 @@ impl Options {
         if !is_given("--http") {
             command.args(["--http", "off"]);
         }
+        // The credentials of whoever runs the tests would lead a node to a real service.
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"AWS_") {
+                command.env_remove(name);
+            }
+        }
         command.args(&self.arguments).envs(self.environment.iter().cloned());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
