@@ -3,6 +3,7 @@
 mod bucket;
 mod credentials;
 mod cuts;
+mod failed_restore;
 mod mock;
 
 use std::io::Write as _;

@@ -6,7 +6,7 @@
 //!
 //! A large collection whose parts the node would refuse is one RESTORE too, which deletes nothing if it fails. That is
 //! one with an element near the size limit. In a keyspace that merges, it is also one that is itself near that limit, or
-//! has field expiries.
+//! has field expiries. A loader also replaces an existing key by one RESTORE whenever that takes the collection.
 //!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
@@ -20,7 +20,7 @@ use annulus_object::value::tree::cursor_of;
 use annulus_rdb::{ExpiringField, Value};
 
 use super::connection::{Backoff, Connection};
-use super::{CommonFlags, TransferError, may_have_expired, sizes, streams};
+use super::{CommonFlags, TransferError, may_have_expired, rights, shown, sizes, streams};
 use crate::client::{Pipeline, Reply};
 use crate::commands::hash::expiring::MERGING;
 
@@ -28,6 +28,8 @@ const CONNECTIONS: usize = 4;
 /// The size at which a pipeline is sent, and of a part of a large collection.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 pub(super) const PART_ELEMENTS_MAX: usize = 5000;
+/// A larger collection with two trees that one write creates may get no pages, and could then not grow beyond `proto-max-bulk-len`.
+const TWO_TREES_BYTES_MAX: usize = 12 << 20;
 
 /// A key that is to be written.
 pub(super) struct Record {
@@ -114,7 +116,7 @@ fn work(mut connection: Connection, jobs: &SharedJobs) -> Result<(), TransferErr
     let next = || lock().as_ref()?.recv().ok();
     let result = std::iter::from_fn(next).try_for_each(|job| match job {
         Job::Batch { database, pipeline } => write_batch(&mut connection, database, &pipeline),
-        Job::LargeCollection { record, value_bytes_max } => write_large(&mut connection, &record, value_bytes_max),
+        Job::LargeCollection { record, value_bytes_max } => load_large(&mut connection, &record, value_bytes_max),
     });
     if result.is_err() {
         lock().take();
@@ -156,6 +158,58 @@ pub(super) fn write_batch(
     }
 }
 
+/// Writes a large collection so that a failure leaves its key as it was, unless the key exists and only parts can replace it.
+fn load_large(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
+    let is_new = connection.ask(record.database, &[b"EXISTS", &record.key])? == Reply::Integer(0);
+    if !is_new {
+        if try_replace_whole(connection, record, value_bytes_max)? {
+            return Ok(());
+        }
+        require_rights_for_parts(connection, record)?;
+    }
+    let written = write_large(connection, record, value_bytes_max);
+    if written.is_err() && is_new {
+        // If this fails too, the error has named the key already.
+        let _ = connection.send_once(record.database, &Pipeline::of(&[b"DEL", &record.key]));
+    }
+    written
+}
+
+/// Fails if the user may not run a command that follows the DEL of a key.
+fn require_rights_for_parts(connection: &mut Connection, record: &Record) -> Result<(), TransferError> {
+    let (add, count) = commands_of(&record.value);
+    let mut commands = vec![add, count];
+    if record.expires_ms.is_some() {
+        commands.push(b"PEXPIREAT");
+    }
+    match rights::denials_of_commands(connection, record.database, commands)?.first() {
+        Some(denial) => Err(TransferError::of_key(&record.key, denial.describe())),
+        None => Ok(()),
+    }
+}
+
+/// Replaces a key with one RESTORE. Returns false, and has changed nothing, if the collection needs parts.
+fn try_replace_whole(
+    connection: &mut Connection,
+    record: &Record,
+    value_bytes_max: usize,
+) -> Result<bool, TransferError> {
+    let bytes_max = match record.value {
+        Value::SortedSet(_) | Value::ExpiringHash(_) => value_bytes_max.min(TWO_TREES_BYTES_MAX),
+        _ => value_bytes_max,
+    };
+    // The first condition avoids encoding a huge collection.
+    if element_sizes(&record.value).sum::<usize>() > bytes_max || !sizes::fits_whole(&record.value, bytes_max) {
+        return Ok(false);
+    }
+    let mut pipeline = Pipeline::default();
+    push_write(record, &mut pipeline);
+    let Reply::Error(text) = connection.send(record.database, &pipeline)?.remove(0) else { return Ok(true) };
+    // A node also limits the decoded size, and a user may have only the rights for parts.
+    let is_too_large = text.starts_with("ERR Annulus does not restore") || text.contains("proto-max-bulk-len");
+    if is_too_large || text.starts_with("NOPERM") { Ok(false) } else { Err(TransferError::of_key(&record.key, &text)) }
+}
+
 pub(super) fn write_large(
     connection: &mut Connection,
     record: &Record,
@@ -167,6 +221,12 @@ pub(super) fn write_large(
     {
         return write_whole(connection, record, value_bytes_max);
     }
+    write_parts(connection, record, value_bytes_max).map_err(|error| {
+        error.followed_by(&format!("The key {} may be missing or incomplete now.", shown(&record.key)))
+    })
+}
+
+fn write_parts(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
     let mut backoff = Backoff::new();
     while let Some(failure) = try_large(connection, record, value_bytes_max)? {
         backoff.wait(&failure)?;

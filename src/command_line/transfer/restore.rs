@@ -475,7 +475,10 @@ fn write_siblings(target: &mut Connection, siblings: &[Record]) -> Result<(), Tr
     loop {
         let context = match target.ask(*database, &[b"DYN.GET", key])? {
             Reply::Error(text) if text.starts_with("WRONGTYPE") => {
-                loader::write_batch(target, *database, &Pipeline::of(&[b"DEL", key]))?;
+                // After a DEL, a failure would leave no key at all.
+                let mut first = Pipeline::default();
+                loader::push_write(&siblings[0], &mut first);
+                loader::write_batch(target, *database, &first)?;
                 continue;
             }
             Reply::Array(items) => items.into_iter().next().and_then(Reply::into_bytes).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! The part of a dry run that checks the rights of the target's user.
+//! Checks the rights of the target's user, in a dry run and before a key is deleted to be written in parts.
 //!
 //! A node checks a user's rules before a command's arguments. So a malformed command gets `NOPERM` or another error, and
 //! changes nothing. ACL DRYRUN would need the rights of an administrator.
@@ -33,6 +33,24 @@ pub(super) struct RightsCheck {
 
 fn denial(reply: &Reply) -> Option<&str> {
     reply.describe().strip_prefix("NOPERM ")
+}
+
+/// The refusals of those commands on keys that the user may not run at all.
+pub(super) fn denials_of_commands(
+    connection: &mut Connection,
+    database: u64,
+    names: impl IntoIterator<Item = &'static [u8]>,
+) -> Result<Vec<Reply>, TransferError> {
+    let too_long = vec![b'x'; KEY_BYTES_MAX + 1];
+    let mut commands = Pipeline::default();
+    for name in names {
+        let mut words = vec![name, &too_long];
+        words.resize(table::lookup(name).expect("it has a row").arity.unsigned_abs().into(), b"0");
+        commands.push(&words);
+    }
+    let mut replies = connection.send(database, &commands)?;
+    replies.retain(|reply| denial(reply).is_some_and(|text| text.ends_with("command")));
+    Ok(replies)
 }
 
 impl RightsCheck {
@@ -92,14 +110,7 @@ impl RightsCheck {
     pub(super) fn finish(&mut self, further: &Pipeline) -> Result<(), TransferError> {
         self.send_probes();
         self.failure.take().map_or(Ok(()), Err)?;
-        let (too_long, mut commands) = (vec![b'x'; KEY_BYTES_MAX + 1], Pipeline::default());
-        for name in &self.commands {
-            let mut words = vec![*name, &too_long];
-            words.resize(table::lookup(name).expect("it has a row").arity.unsigned_abs().into(), b"0");
-            commands.push(&words);
-        }
-        let mut replies = self.connection.send(0, &commands)?;
-        replies.retain(|reply| denial(reply).is_some_and(|text| text.ends_with("command")));
+        let mut replies = denials_of_commands(&mut self.connection, 0, self.commands.iter().copied())?;
         replies.extend(self.connection.send(0, further)?);
         for database in &self.databases {
             replies.push(self.connection.ask(*database, &[b"HELLO"])?);
