@@ -10,6 +10,7 @@ mod import;
 mod libraries;
 mod live;
 mod loader;
+mod obstacles;
 mod progress;
 mod restore;
 mod rights;

@@ -169,6 +169,23 @@ fn a_verification_names_each_kind_of_difference_and_an_export_counts_siblings() 
 }
 
 #[test]
+fn an_export_names_a_library_that_redis_would_refuse() {
+    let directory = Directory::new("export-library");
+    let node = Options::new(&directory.path().join("data")).start();
+    for (name, table) in [("portable", "redis"), ("counters", "server")] {
+        let source = format!("#!lua name={name}\n{table}.register_function('{name}', function() return 1 end)");
+        assert_eq!(node.client().command(&[b"FUNCTION", b"LOAD", source.as_bytes()]).error(), None);
+    }
+    let export = |words: &str| succeeds(&command(directory.path(), node.port, words).output().unwrap());
+    let report = export("export out.rdb");
+    assert!(report.contains("Redis will refuse") && report.contains("counters"), "{report}");
+    assert!(!report.contains("portable"), "{report}");
+    assert!(export("export out.rdb --json").contains("\"obstacles\":[\"the library counters"));
+    assert!(!export("export out.rdb --for valkey").contains("refuse"));
+    assert!(!export("export out.rdb --match ?*").contains("librar"));
+}
+
+#[test]
 fn restore_takes_the_result_of_dump_and_checks_its_arguments() {
     let directory = Directory::new("dump");
     let node = Options::new(directory.path()).start();

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::connection::{Connection, ScanPage};
 use super::progress::Progress;
-use super::{CommonFlags, DATABASES, TransferError, fingerprint, libraries, streams};
+use super::{CommonFlags, DATABASES, TransferError, fingerprint, libraries, obstacles, streams};
 use crate::client::{Pipeline, Reply};
 
 /// The number of values that are in memory at a time.
@@ -35,7 +35,7 @@ pub struct Export {
     /// then be missing
     #[arg(long)]
     allow_stale: bool,
-    /// The server that is to load the file; it matters only for hashes with field expiries
+    /// The server that is to load the file; it matters only for field expiries and function libraries
     #[arg(long = "for", value_name = "SERVER", value_enum, default_value = "redis")]
     server: Server,
     #[command(flatten)]
@@ -46,6 +46,15 @@ pub struct Export {
 enum Server {
     Redis,
     Valkey,
+}
+
+impl Server {
+    fn family(self) -> Family {
+        match self {
+            Self::Redis => Family::Redis,
+            Self::Valkey => Family::Valkey,
+        }
+    }
 }
 
 /// An export in progress.
@@ -60,13 +69,15 @@ struct Exporter<'a> {
     hash_type: KeyType,
 }
 
-#[derive(Default, Clone, Copy)]
+#[derive(Default)]
 struct Counts {
     keys: u64,
     /// The strings of which the file lacks older siblings.
     with_siblings: u64,
     rdb_version: u16,
     libraries: usize,
+    /// The reasons for which the chosen server will refuse the file.
+    obstacles: Vec<String>,
 }
 
 impl Export {
@@ -91,7 +102,7 @@ impl Export {
         }
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
         let counts = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
-        let Counts { keys, with_siblings, rdb_version, libraries } =
+        let Counts { keys, with_siblings, rdb_version, libraries, obstacles } =
             counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         let seconds = began.elapsed().as_secs_f64();
         let siblings = match with_siblings {
@@ -107,13 +118,14 @@ impl Export {
         Ok(match self.common.json {
             true => json!({
                 "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds, "rdb_version": rdb_version,
-                "libraries": libraries,
+                "libraries": libraries, "obstacles": obstacles,
             })
             .to_string(),
             false => format!(
-                "exported {keys} keys to {} in {seconds:.1} s{siblings}{servers}{}",
+                "exported {keys} keys to {} in {seconds:.1} s{siblings}{servers}{}{}",
                 self.file.display(),
-                libraries::report(libraries)
+                libraries::report(libraries),
+                obstacles::report(&obstacles, self.server.family())
             ),
         })
     }
@@ -121,10 +133,7 @@ impl Export {
     fn write(&self, mut connection: Connection, file: File, partial: &Path) -> Result<Counts, TransferError> {
         let databases: Vec<_> = (0..DATABASES).filter_map(|from| Some((from, self.common.target_of(from)?))).collect();
         let total = databases.iter().map(|(from, _)| connection.count_keys(*from)).sum::<Result<u64, _>>()?;
-        let family = match self.server {
-            Server::Redis => Family::Redis,
-            Server::Valkey => Family::Valkey,
-        };
+        let family = self.server.family();
         let hash_type = KeyType::of_hashes(&mut connection)?;
         let writer =
             Writer::for_family(BufWriter::with_capacity(1 << 20, file), family).map_err(|error| self.failed(&error))?;
@@ -153,7 +162,9 @@ impl Export {
 
 impl Exporter<'_> {
     fn copy_libraries(&mut self) -> Result<(), TransferError> {
-        for source in self.connection.libraries()?.values() {
+        let libraries = self.connection.libraries()?;
+        self.counts.obstacles = obstacles::of_libraries(&libraries, self.export.server.family());
+        for source in libraries.values() {
             self.writer.write_library(source).map_err(|error| self.export.failed(&error))?;
             self.counts.libraries += 1;
         }
