@@ -130,8 +130,10 @@ impl Connection {
         let stream = admin::open_stream(&self.endpoint, self.login.connector.as_ref(), REPLY_TIMEOUT)?;
         let mut socket = Socket { stream: BufReader::with_capacity(64 << 10, stream), database: 0 };
         match self.login.greeting.exchange(&mut socket.stream).map_err(|error| self.broken(error))?.remove(0) {
+            // A user may lack the right to PING, and a Redis that cannot save refuses PING although it serves reads.
+            Reply::Error(text) if text.starts_with("NOPERM") || text.starts_with("MISCONF") => Ok(socket),
             // A server without AUTH quotes the password.
-            Reply::Error(text) if !text.starts_with("NOPERM") => {
+            Reply::Error(text) => {
                 Err(AdminError::of_reply(text.split(", with args").next().unwrap_or_default().to_owned()))
             }
             _ => Ok(socket),

@@ -62,6 +62,7 @@ impl Source {
         if info.field("redis_mode").or(info.field("server_mode")) == Some("sentinel") {
             return Err(TransferError::Failed(format!("{} is a Sentinel: name the primary", address.endpoint)));
         }
+        source.check_replica()?;
         source.refresh_topology()?;
         if let Err(error) = source.text_once(&address.endpoint, &address::NO_TOUCH) {
             eprintln!("annulus: the import's reads count as uses for the source's LRU or LFU eviction: {error}");

@@ -292,6 +292,41 @@ fn a_single_import_checks_first_and_logs_in_over_tls() {
 
 #[test]
 #[ignore = "needs Redis or Valkey"]
+fn a_source_that_cannot_save_is_imported() {
+    let (directory, node) = standalone("import-unsaved");
+    let Some(source) = SourceServer::start("redis-server", directory.path(), "") else { return };
+    source.run("SET a 1; RPUSH b 2");
+    // A directory of the file's name lets the save fail. Before its first reply, the server could try to load it.
+    std::fs::create_dir(directory.path().join("dump.rdb")).unwrap();
+    Client::connect(source.port).command(&[b"CONFIG", b"SET", b"save", b"9999 1"]).expect_ok();
+    source.run("BGSAVE");
+    let is_refused = |text: &str| text.starts_with("MISCONF");
+    wait_until("the failed save", || Client::connect(source.port).words("PING").error().is_some_and(is_refused));
+    succeeds(&command(directory.path(), node.port, &format!("import {}", source.url())).output().unwrap());
+    assert_equal(&source.contents(), &exported(directory.path(), node.port));
+}
+
+#[test]
+#[ignore = "needs Redis or Valkey"]
+fn a_replica_that_has_lost_its_primary_is_copied_once_if_it_serves_reads() {
+    let (directory, node) = standalone("import-orphan");
+    let Some(source) = SourceServer::start("redis-server", directory.path(), "") else { return };
+    // The replica's spare port has no listener.
+    source.run(&format!("SET a 1; RPUSH b 2; REPLICAOF 127.0.0.1 {}", source.port + 1));
+    let import = |words: String| command(directory.path(), node.port, &format!("import {words}")).output().unwrap();
+    fails(&import(format!("{} --follow --state state", source.url())), 1, "follow its primary");
+    assert!(exported(directory.path(), node.port).is_empty());
+    let output = import(source.url());
+    succeeds(&output);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a replica without its link"), "{output:?}");
+    assert_equal(&source.contents(), &exported(directory.path(), node.port));
+
+    source.run("ACL SETUSER mover on >word ~* +@all; CONFIG SET replica-serve-stale-data no");
+    fails(&import(source.url().replace("//", "//mover:word@")), 1, "REPLICAOF NO ONE");
+}
+
+#[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_source_keeps_its_eviction_order_and_may_close_idle_clients() {
     let (directory, node) = standalone("follow-idle");
     let policy = "--maxmemory-policy allkeys-lfu --lfu-log-factor 0 --lfu-decay-time 0";

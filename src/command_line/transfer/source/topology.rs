@@ -2,8 +2,8 @@
 
 use annulus_node_meta::slot::{self, SLOTS};
 
-use super::{Source, wait_after};
-use crate::client::Reply;
+use super::{Source, source_error, wait_after};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
 use crate::command_line::transfer::TransferError;
 use crate::command_line::transfer::connection::Backoff;
@@ -85,6 +85,11 @@ fn endpoint_of(address: &str, asked: &str, has_tls: bool) -> Option<String> {
     Some(join(name.unwrap_or(ip), port, asked))
 }
 
+fn without_link(endpoint: &str) -> AdminError {
+    let advice = "name its primary, or promote it with REPLICAOF NO ONE";
+    AdminError::Refused(format!("ERR {endpoint} is a replica without its link: {advice}"))
+}
+
 /// An empty host stands for that of the server that was asked.
 fn join(host: &str, port: &str, asked: &str) -> String {
     let asked_host = asked.rsplit_once(':').map_or(asked, |(host, _)| host);
@@ -92,6 +97,28 @@ fn join(host: &str, port: &str, asked: &str) -> String {
 }
 
 impl Source {
+    /// Notes whether the named server is a replica. One that has lost its primary may have the last copy of the keys, so it
+    /// is read if it serves them.
+    pub(super) fn check_replica(&mut self) -> Result<(), TransferError> {
+        let endpoint = self.address.endpoint.clone();
+        let info = self.info_once(&endpoint, "default").map_err(source_error)?;
+        if info.field("cluster_enabled") == Some("1") {
+            return Ok(());
+        }
+        self.topology.is_replica = info.field("role") == Some("slave");
+        if info.field("master_link_status") != Some("down") {
+            return Ok(());
+        }
+        let replies = self.connection(&endpoint).send_once(0, &Pipeline::of(&[b"DBSIZE"])).map_err(source_error)?;
+        if replies[0].describe().starts_with("MASTERDOWN") {
+            return Err(source_error(without_link(&endpoint)));
+        }
+        eprintln!(
+            "annulus: {endpoint} is a replica without its link, so it may lack some or all of its primary's writes"
+        );
+        Ok(())
+    }
+
     /// Asks the server that the user has named, or else any primary.
     pub(in super::super) fn refresh_topology(&mut self) -> Result<(), TransferError> {
         let mut backoff = Backoff::new();
@@ -117,9 +144,9 @@ impl Source {
             return Err(AdminError::Refused(format!("LOADING {endpoint} still loads its data")));
         }
         if info.field("cluster_enabled") != Some("1") {
-            if info.field("master_link_status") == Some("down") {
-                let advice = "name its primary, or promote it with REPLICAOF NO ONE";
-                return Err(AdminError::Refused(format!("ERR {endpoint} is a replica without its link: {advice}")));
+            // A primary that has become a replica is about to replace its keys.
+            if info.field("master_link_status") == Some("down") && !self.topology.is_replica {
+                return Err(without_link(endpoint));
             }
             return Ok(Topology { is_replica: info.field("role") == Some("slave"), ..Topology::single(endpoint) });
         }
