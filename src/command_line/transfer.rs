@@ -12,6 +12,7 @@ mod live;
 mod loader;
 mod obstacles;
 mod progress;
+mod removal;
 mod restore;
 mod rights;
 mod sizes;

@@ -4,6 +4,7 @@ mod bucket;
 mod credentials;
 mod cuts;
 mod failed_restore;
+mod going_back;
 mod mock;
 
 use std::io::Write as _;

@@ -61,6 +61,11 @@ pub(super) trait Origin {
 
     fn write(&mut self) -> Result<Summary, TransferError>;
 
+    /// Deletes the target's keys that [`Origin::check`] has not found, if the flags say so, and returns their number.
+    fn remove_others(&self, _is_dry_run: bool) -> Result<Option<u64>, TransferError> {
+        Ok(None)
+    }
+
     /// Compares every key with the target's, and looks for keys that only the target has.
     fn verify(&mut self) -> Result<Summary, TransferError>;
 
@@ -154,7 +159,7 @@ impl Import {
         }
         let commands = if self.dry_run { origin.refused_commands()? } else { None };
         let remedy = "--replace overwrites those of the same name";
-        let checked = origin.check().and_then(|summary| {
+        let checked = origin.check().and_then(|mut summary| {
             require_supported(&summary.unsupported, self.skip_unsupported)?;
             if let Some(rights) = filter.rights {
                 let mut probes = origin.admin_probes();
@@ -165,6 +170,9 @@ impl Import {
             }
             if let Some(target) = &mut target {
                 origin.check_target(target)?;
+                if self.dry_run {
+                    summary.removed = origin.remove_others(true)?;
+                }
             }
             if let Some(target) = target.as_mut().filter(|_| !self.replace) {
                 require_empty(target, summary.databases.iter().copied(), remedy)?;
@@ -189,6 +197,7 @@ impl Import {
                 }
                 summary.write_libraries(&mut target, self.skip_unsupported)?;
             }
+            summary.removed = origin.remove_others(false)?;
             Ok(summary)
         });
         let advice = "Some keys may have been written. Run the import again with --replace.";
@@ -205,13 +214,17 @@ impl Import {
                 "repeated": summary.repeated.counts().values().sum::<u64>(), "gaps": summary.gaps,
                 "libraries": summary.libraries.len(),
             });
+            if let Some(removed) = summary.removed {
+                report["removed"] = removed.into();
+            }
             if let Some(commands) = commands {
                 report["refused_commands"] = commands.iter().map(|command| (&command.name, command.calls)).collect();
             }
             return report.to_string();
         }
-        let done = if self.dry_run { "would import" } else { "imported" };
-        let details = libraries::report(summary.libraries.len())
+        let [done, removed] = if self.dry_run { ["would import", "would remove"] } else { ["imported", "removed"] };
+        let details = summary.removed.map_or_else(String::new, |count| format!("; {removed} {count} other keys"))
+            + &libraries::report(summary.libraries.len())
             + &summary.repeated.lines()
             + &skipped_lines(unsupported)
             + &command_lines(commands)

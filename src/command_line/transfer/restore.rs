@@ -20,11 +20,12 @@ use super::connection::{Backoff, Connection};
 use super::import::Origin;
 use super::loader::{self, Loader, Record};
 use super::progress::Progress;
+use super::removal::RestoredKeys;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown, sizes};
 use crate::backup::contents::{self, BackedUpKey};
-use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId};
+use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId, StoredRun};
 use crate::backup::salvage::Salvage;
 use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, unix_ms};
@@ -44,12 +45,15 @@ pub(super) struct BackupFlags {
     /// Restore a backup from this place, instead of importing a SOURCE
     #[arg(long, value_name = "DIR|s3://BUCKET/PATH", conflicts_with_all = ["sources", "follow", "finish"])]
     backup: Option<String>,
-    /// The last run that began by this time, such as 2027-01-31T02:00:00Z, or the run of this name [default: the newest]
+    /// The last run that has the state of this time or an earlier one, such as 2027-01-31T02:00:00Z, or the run of this name [default: the newest]
     #[arg(long, value_name = "TIME|RUN", requires = "backup", value_parser = RunChoice::parse)]
     at: Option<RunChoice>,
     /// Restore no keyspaces, users or function libraries
     #[arg(long, requires = "backup")]
     keys_only: bool,
+    /// With --replace, also delete the target's keys that the run lacks, among those that --match and --db select
+    #[arg(long, requires_all = ["backup", "replace"], conflicts_with_all = ["skip_damaged", "skip_unsupported"])]
+    remove_others: bool,
     /// Go on past damage in the backup, with keys from older runs where they have them; the exit code is then 1
     #[arg(long, requires = "backup", conflicts_with = "verify_only")]
     skip_damaged: bool,
@@ -96,6 +100,8 @@ pub(super) struct Backup<'a> {
     may_have_early_keys: bool,
     /// The faults of the newer manifests that were passed over.
     skipped_runs: Vec<String>,
+    /// With `--remove-others`, the keys that the check has found.
+    restored_keys: Option<RestoredKeys>,
 }
 
 impl BackupFlags {
@@ -105,7 +111,10 @@ impl BackupFlags {
         let target =
             Target::parse(place, self.access.clone()).map_err(|why| AdminError::Usage(format!("--backup: {why}")))?;
         let store = crate::backup::open_store(&target, LONG_RETRY)?;
-        let runs = Manifest::list(&store)?;
+        let mut runs = Manifest::list(&store)?;
+        if let Some(RunChoice::By(unix_s)) = self.at {
+            drop_runs_with_later_cuts(&store, &mut runs, unix_s)?;
+        }
         let is_chosen = |run: &&RunId| match self.at {
             None => !run.is_in_future(unix_ms()),
             Some(RunChoice::Named(named)) => **run == named,
@@ -131,23 +140,28 @@ impl BackupFlags {
             }
             skipped_runs.push(format!("{text}, so the run {run} takes its place"));
         }
-        let manifest = loop {
-            match (Manifest::read(&store, run), runs.iter().rfind(|older| **older < run)) {
+        let stored = loop {
+            match (StoredRun::read(&store, run), runs.iter().rfind(|older| **older < run)) {
                 (Err(error @ BackupError::Damaged(..)), Some(older)) if self.skip_damaged => {
                     skipped_runs.push(format!("{error}, so the run {older} takes its place"));
                     run = *older;
                 }
                 (Err(error), None) => return Err(TransferError::Failed(error.to_string())),
-                (manifest, _) => break manifest?,
+                (stored, _) => break stored?,
             }
         };
+        let consistency = match stored.cut_ms() {
+            Some(_) => "all of one moment",
+            None => "each of its own moment, so it can have part of a transaction",
+        };
+        let manifest = stored.into_manifest();
         if !self.skip_damaged {
             manifest.require_complete()?;
         }
         if self.at.is_none() {
             require_unambiguous(&store, &runs, &manifest)?;
         }
-        eprintln!("annulus: the run {run} began at {}, and has {} keys", run.time(), manifest.keys());
+        eprintln!("annulus: the run {run} began at {}, and has {} keys, {consistency}", run.time(), manifest.keys());
         let is_whole = !self.keys_only && filter.flags.pattern.is_none() && filter.flags.database.is_none();
         Ok(Some(Backup {
             store,
@@ -157,8 +171,31 @@ impl BackupFlags {
             skips_damage: self.skip_damaged,
             may_have_early_keys: true,
             skipped_runs,
+            restored_keys: self.remove_others.then(RestoredKeys::default),
         }))
     }
+}
+
+/// Leaves out the newest runs that began before a time, but whose keys are of a later moment. A wrong FLUSHALL during a run
+/// makes such a one. The time at which a run began, as `backup list` shows it, still chooses that run.
+fn drop_runs_with_later_cuts(store: &Store, runs: &mut Vec<RunId>, unix_s: u64) -> Result<(), TransferError> {
+    while let Some(at) = runs.iter().rposition(|run| run.began_ms / 1000 <= unix_s) {
+        let cut_ms = match StoredRun::read(store, runs[at]) {
+            // The caller reports it.
+            Err(BackupError::Damaged(..)) => None,
+            stored => stored?.cut_ms(),
+        };
+        if runs[at].began_ms / 1000 == unix_s || cut_ms.is_none_or(|cut_ms| cut_ms / 1000 <= unix_s) {
+            break;
+        }
+        if at == 0 {
+            let text =
+                format!("the oldest run {} has the keys of a later moment: name it with --at to restore it", runs[at]);
+            return Err(TransferError::Failed(text));
+        }
+        runs.remove(at);
+    }
+    Ok(())
 }
 
 /// Refuses to take an empty run by default if an older one has keys, as after a FLUSHALL or the loss of a cache. It warns
@@ -398,7 +435,14 @@ impl Origin for Backup<'_> {
     fn check(&mut self) -> Result<Summary, TransferError> {
         let has_ttl = self.manifest.cluster.keyspaces.iter().any(|it| it.policy.iter().any(|word| word == "ttl"));
         let mut has_early_keys = false;
+        let mut restored_keys = self.restored_keys.take();
+        if let (Some(rights), Some(_)) = (self.filter.rights, &restored_keys) {
+            rights.lock().expect("no reader panics").commands.insert(b"DEL");
+        }
         let summary = self.read("checking", |siblings| {
+            if let Some(keys) = &mut restored_keys {
+                keys.add(&siblings[0]);
+            }
             has_early_keys |= self.precedes_keyspaces(&siblings[0]);
             if let Some(rights) = self.filter.rights {
                 let commands = &mut rights.lock().expect("no reader panics").commands;
@@ -408,7 +452,12 @@ impl Origin for Backup<'_> {
             Ok(())
         })?;
         self.may_have_early_keys = has_early_keys;
+        self.restored_keys = restored_keys;
         Ok(summary)
+    }
+
+    fn remove_others(&self, is_dry_run: bool) -> Result<Option<u64>, TransferError> {
+        self.restored_keys.as_ref().map(|keys| keys.remove_others(self.filter.flags, is_dry_run)).transpose()
     }
 
     fn check_target(&self, target: &mut Connection) -> Result<(), TransferError> {

@@ -88,6 +88,8 @@ pub(super) struct Summary {
     /// The target's databases into which the keys go.
     pub(super) databases: BTreeSet<u64>,
     pub(super) expired: u64,
+    /// The target's other keys that were deleted, if the user has asked for that.
+    pub(super) removed: Option<u64>,
     pub(super) unsupported: Tally,
     pub(super) differences: Tally,
     pub(super) repeated: Tally,
