@@ -54,8 +54,10 @@ impl Cut {
                 let cuts = Arc::clone(&cluster.node().backups.cuts);
                 let cut = Self { id: cuts.begin(), cuts, unix_ms: cluster.now_ms() };
                 // A FLUSHALL that has ended by now has cost a core its view, unless it came before the cut on all.
-                let is_alone = cluster.node().transaction_gate.parts() == 1 || bugs::CUT_SPLITS_FLUSH.is_on();
-                return is_alone.then_some(cut);
+                let has_gate_alone = cluster.node().transaction_gate.parts() == 1 || bugs::CUT_SPLITS_FLUSH.is_on();
+                // A later join costs the cores their views too.
+                let is_standalone = cluster.node().view.get().is_standalone();
+                return (has_gate_alone && is_standalone).then_some(cut);
             }
             if u128::from(cluster.now_ms()) >= deadline_ms {
                 break;
