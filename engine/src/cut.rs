@@ -6,6 +6,7 @@
 //!
 //! Invariant: ids rise, so the view of an earlier cut never passes for that of a later one.
 
+mod evacuation;
 mod view;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
+pub(crate) use evacuation::{Evacuated, Evacuation};
 pub(crate) use view::CutView;
 pub use view::ViewLost;
 

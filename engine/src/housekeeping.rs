@@ -369,6 +369,7 @@ impl<D: Disk> Engine<D> {
             Done::Snapshot(done) => self.on_snapshot_step(done),
             Done::HintWatermark(result) => self.gc.hint_watermark.on_stored(self.config.core, result),
             Done::Closed => {}
+            Done::Evacuated(done) => self.on_evacuated(done),
             Done::Removed { path, result } => {
                 if let Err(error) = result {
                     tracing::warn!(core = self.config.core, segment = %path, %error, "an unused log segment cannot be removed");

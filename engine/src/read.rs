@@ -11,6 +11,7 @@ pub(crate) mod log_cache;
 mod objects;
 mod scan;
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::ReadError;
@@ -337,9 +338,7 @@ impl<D: Disk> Engine<D> {
             return true;
         };
         let (file, bytes) = removed_file.unwrap_or_else(|| self.pin(&plan));
-        let start = plan.offset & !4095;
-        assert!(start < bytes, "the index names records that were read or written");
-        let end = (plan.offset + plan.bytes as u64).next_multiple_of(4096).min(bytes);
+        let Range { start, end } = plan.blocks(bytes);
         let began_us = self.now_us;
         self.reading_bytes += plan.bytes;
         let reading = Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us, is_of_removed_file };
@@ -455,13 +454,9 @@ impl<D: Disk> Engine<D> {
         file.map_or_else(|| "a file that was replaced".to_owned(), |file| file.path.clone())
     }
 
-    /// Extracts and verifies the plan's record from the blocks that were read.
+    /// Verifies the plan's record in the blocks that were read, and caches it if it is current.
     fn check(&mut self, plan: &ReadPlan, bytes: &[u8]) -> Result<Rc<Record>, ReadError> {
-        let start = usize::try_from(plan.offset % 4096).expect("below 4096");
-        let record = RecordRef::check(&bytes[start..]).map_err(ReadError::Corrupt)?;
-        if IndexHash::of(record.hash()) != plan.hash || record.dot().clock != plan.clock {
-            return Err(ReadError::Misplaced);
-        }
+        let record = plan.record_in(bytes)?;
         let bytes: Rc<[u8]> = Rc::from(record.bytes());
         if self.keydir.index.get(plan.partition, plan.hash).is_some_and(|entry| entry.clock == plan.clock) {
             self.caches.records.insert(record.hash(), Rc::clone(&bytes));

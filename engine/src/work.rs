@@ -3,6 +3,7 @@
 use crate::admission::Task;
 use crate::base::join;
 use crate::compaction::{CompactionStep, CompactionStepDone};
+use crate::cut::{Evacuated, Evacuation};
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::BLOCK_BYTES;
 use crate::gc::hint_watermark::StoredWatermark;
@@ -27,6 +28,7 @@ pub(crate) enum WorkKind<D: Disk> {
     },
     /// Files that may have been removed while they were open.
     Close(Vec<D::File>),
+    Evacuate(Evacuation<D::File>),
     Compact(CompactionStep<D::File>),
     Scrub {
         fetch: Fetch<D::File>,
@@ -54,6 +56,7 @@ impl<D: Disk> WorkKind<D> {
             Self::Prepare { .. }
             | Self::Remove { .. }
             | Self::Close(_)
+            | Self::Evacuate(_)
             | Self::Snapshot { .. }
             | Self::HintWatermark { .. } => None,
         }
@@ -67,6 +70,7 @@ pub(crate) enum Done<D: Disk> {
     Prepared { instance: u8, path: String, bytes: u64, result: Result<D::File, WorkError> },
     Removed { path: String, result: Result<(), DiskError> },
     Closed,
+    Evacuated(Evacuated),
     Compacted(CompactionStepDone<D::File>),
     Scrubbed(Fetched),
     Transferred(Box<Transfer<D::File>>, Vec<Fetched>),
@@ -102,6 +106,7 @@ impl<D: Disk> Work<D> {
                 disk.close_many(files).await;
                 Done::Closed
             }
+            WorkKind::Evacuate(step) => Done::Evacuated(step.run().await),
             WorkKind::Compact(step) => Done::Compacted(step.run(&disk).await),
             WorkKind::Scrub { fetch, probe } => Done::Scrubbed(fetch.run_after_probe(probe).await),
             WorkKind::Transfer(transfer, reads) => {

@@ -3,12 +3,13 @@
 //! Before a key first changes or goes, the view saves its state. It shares or copies a record that is in memory. Of a
 //! record on the disk it keeps the place and the open file, which stays readable after a compaction has removed it. A log
 //! segment that it keeps is removed instead of being reused. All other keys are read from the store itself.
+//! `evacuation` limits the open files.
 //!
 //! An expiry is no change: a restore would leave that key out anyway.
 //!
 //! Invariant: the view never delays or refuses a write. If it cannot save a state, it is lost as a whole.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,8 +29,11 @@ use crate::work::WorkKind;
 /// A view may take the core's memory limit divided by this. That comes on top, so that it causes no `OOM` or eviction.
 const MEMORY_SHARE: usize = 16;
 /// The memory of a saved key beside its record. The nodes of a B-tree are at least half full.
-const SAVED_KEY_BYTES: usize = 2 * size_of::<(IndexHash, Option<SavedKey>)>();
-const _: () = assert!(SAVED_KEY_BYTES <= 320, "the manual gives this size");
+const SAVED_KEY_BYTES: usize = 2 * (size_of::<(IndexHash, Option<SavedKey>)>() + size_of::<IndexHash>());
+const _: () = assert!(SAVED_KEY_BYTES <= 350, "the manual gives this size");
+
+/// A tick closes so many files. Each takes a second descriptor meanwhile.
+const CLOSED_PER_TICK: usize = 32;
 
 /// Why a core cannot be read as of a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,11 +43,17 @@ pub enum ViewLost {
     #[error("the cut is unknown, or has ended")]
     Unknown,
     /// The saved states have outgrown their share of the memory.
-    #[error("the keys that have changed meanwhile take more than a sixteenth of memory-limit")]
+    #[error("the keys that have changed meanwhile take more than a sixteenth of a core's share of memory-limit")]
     Memory,
     /// The removed files that it keeps fill the disk.
     #[error("the disk is too full to keep the keys that have changed meanwhile")]
     DiskSpace,
+    /// Compactions have removed its files faster than it could read its records out of them.
+    #[error("the keys that have changed meanwhile keep too many files open")]
+    OpenFiles,
+    /// A record could not be read out of a removed file.
+    #[error("the old record of a key that has changed meanwhile cannot be read")]
+    Unreadable,
     /// It may have writes that were then taken back.
     #[error("a log write has failed")]
     FailedWrite,
@@ -63,12 +73,34 @@ struct SavedKey {
     record: ScanEntry,
 }
 
+/// A file with saved records.
+struct KeptFile<F> {
+    /// The open file, and its length.
+    file: (F, u64),
+    /// The keys whose saved record is in it.
+    keys: BTreeSet<IndexHash>,
+}
+
+/// Names a kept file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeptFileId {
+    partition: u16,
+    /// Its number and its generation.
+    file: (u16, u64),
+}
+
+impl KeptFileId {
+    pub(super) fn is_segment(self) -> bool {
+        self.file.0 < Place::LOG_FILES
+    }
+}
+
 /// The saved part of one partition.
 struct SavedPartition<F> {
     /// `None` stands for a key that was absent.
     keys: BTreeMap<IndexHash, Option<SavedKey>>,
-    /// The files with saved records, each with its length, by file number and generation.
-    files: BTreeMap<(u16, u64), (F, u64)>,
+    /// By file number and generation.
+    files: BTreeMap<(u16, u64), KeptFile<F>>,
     bytes: usize,
 }
 
@@ -86,13 +118,23 @@ pub(crate) struct CutView<F> {
     loss: Option<ViewLost>,
     partitions: BTreeMap<u16, SavedPartition<F>>,
     bytes: usize,
-    /// The files that it no longer keeps. The next tick closes them in the background.
+    /// The files that it no longer keeps. The next ticks close them in the background.
     released_files: Vec<F>,
+    /// A step of `evacuation` is in flight.
+    pub(super) is_evacuating: bool,
 }
 
 impl<F> CutView<F> {
     pub(crate) fn new(cuts: Arc<Cuts>) -> Self {
-        Self { cuts, cut: None, loss: None, partitions: BTreeMap::new(), bytes: 0, released_files: Vec::new() }
+        Self {
+            cuts,
+            cut: None,
+            loss: None,
+            partitions: BTreeMap::new(),
+            bytes: 0,
+            released_files: Vec::new(),
+            is_evacuating: false,
+        }
     }
 
     /// Begins an empty view if the node has taken another cut. No key has changed since, or a write would have done this.
@@ -109,7 +151,7 @@ impl<F> CutView<F> {
     fn release(&mut self, goes: impl Fn(u16) -> bool) {
         for (_, saved) in self.partitions.extract_if(.., |partition, _| goes(*partition)) {
             self.bytes -= saved.bytes;
-            self.released_files.extend(saved.files.into_values().map(|(file, _)| file));
+            self.released_files.extend(saved.files.into_values().map(|kept| kept.file.0));
         }
     }
 
@@ -123,7 +165,7 @@ impl<F> CutView<F> {
     }
 
     /// Checks that the view has a partition as of a cut.
-    fn check(&mut self, cut: CutId, partition: u16) -> Result<(), ViewLost> {
+    pub(super) fn check(&mut self, cut: CutId, partition: u16) -> Result<(), ViewLost> {
         self.follow();
         if self.cut != Some(cut) || !self.cuts.needs(cut, partition) {
             return Err(ViewLost::Unknown);
@@ -138,7 +180,32 @@ impl<F> CutView<F> {
 
     /// The file of a saved record, and its length.
     pub(crate) fn kept_file(&self, plan: &ReadPlan) -> Option<&(F, u64)> {
-        self.partitions.get(&plan.partition)?.files.get(&plan.file_and_use())
+        Some(&self.partitions.get(&plan.partition)?.files.get(&plan.file_and_use())?.file)
+    }
+
+    /// The places of the saved records in some files.
+    pub(super) fn plans_in<'a>(&'a self, files: &'a BTreeSet<KeptFileId>) -> impl Iterator<Item = &'a ReadPlan> {
+        files.iter().flat_map(|id| {
+            let saved = &self.partitions[&id.partition];
+            saved.files[&id.file].keys.iter().map(|hash| match &saved.keys[hash] {
+                Some(SavedKey { record: ScanEntry::OnDisk(plan), .. }) => plan,
+                _ => unreachable!("a file lists the keys whose saved record it has"),
+            })
+        })
+    }
+
+    /// Replaces a saved record's place by its bytes, and releases a file that has no further one.
+    pub(super) fn move_to_memory(&mut self, plan: &ReadPlan, record: Rc<[u8]>) {
+        let saved = self.partitions.get_mut(&plan.partition).expect("the partition is not released");
+        saved.bytes += record.len();
+        self.bytes += record.len();
+        let key = saved.keys.get_mut(&plan.hash).and_then(Option::as_mut).expect("a saved key stays");
+        key.record = ScanEntry::InMemory(Rc::new(Record::new(record)));
+        let kept = saved.files.get_mut(&plan.file_and_use()).expect("a saved record has its file");
+        assert!(kept.keys.remove(&plan.hash), "a record is moved once");
+        if kept.keys.is_empty() {
+            self.released_files.extend(saved.files.remove(&plan.file_and_use()).map(|kept| kept.file.0));
+        }
     }
 
     /// Whether this use of a log segment has saved records.
@@ -195,8 +262,16 @@ impl<D: Disk> Engine<D> {
         let saved = self.view.partitions.entry(partition).or_default();
         saved.bytes += bytes;
         saved.keys.insert(IndexHash::of(hash), key);
-        // The file may have grown since an earlier record of it was saved.
-        saved.files.extend(file);
+        if let Some((id, file)) = file {
+            // The file may have grown since an earlier record of it was saved.
+            let mut keys = saved.files.remove(&id).map(|kept| kept.keys).unwrap_or_default();
+            keys.insert(IndexHash::of(hash));
+            saved.files.insert(id, KeptFile { file, keys });
+        }
+        self.limit_view_memory();
+    }
+
+    pub(super) fn limit_view_memory(&mut self) {
         if self.view.bytes > self.config.memory_bytes / MEMORY_SHARE {
             self.view.lose(ViewLost::Memory);
         }
@@ -229,24 +304,36 @@ impl<D: Disk> Engine<D> {
         Some(Rc::new(Record::new(Rc::from(self.checksummed_record(partition, entry)?))))
     }
 
-    /// Frees what the reader no longer needs, and gives the view up if its files fill the disk.
+    /// Frees what the reader no longer needs, and limits the files that the view keeps.
     pub(crate) fn tick_view(&mut self) {
         self.view.follow();
         if let Some(cut) = self.view.cut {
             let cuts = Arc::clone(&self.view.cuts);
             self.view.release(|partition| !cuts.needs(cut, partition));
-        }
-        let has_removed_file = |(partition, saved): (&u16, &SavedPartition<D::File>)| {
-            saved.files.keys().any(|(file, file_use)| self.file_use(*partition, *file) != Some(*file_use))
-        };
-        let is_disk_short = self.disk_state.is_full || self.disk_state.level >= DiskLevel::NoTransfers;
-        if is_disk_short && self.view.partitions.iter().any(has_removed_file) {
-            self.view.lose(ViewLost::DiskSpace);
+            let is_disk_short = self.disk_state.is_full || self.disk_state.level >= DiskLevel::NoTransfers;
+            if is_disk_short && self.removed_files_of_view().next().is_some() {
+                self.view.lose(ViewLost::DiskSpace);
+            }
+            self.limit_removed_files(cut);
         }
         if !self.view.released_files.is_empty() {
-            let files = std::mem::take(&mut self.view.released_files);
+            let staying = self.view.released_files.len().saturating_sub(CLOSED_PER_TICK);
+            let files = self.view.released_files.split_off(staying);
             self.queue_work(WorkKind::Close(files));
         }
+    }
+
+    /// The files that only the view keeps. A log segment comes once for each partition with saved records in it.
+    pub(super) fn removed_files_of_view(&self) -> impl Iterator<Item = KeptFileId> {
+        let partitions = self.view.partitions.iter();
+        let kept = partitions
+            .flat_map(|(&partition, saved)| saved.files.keys().map(move |&file| KeptFileId { partition, file }));
+        kept.filter(|id| self.file_use(id.partition, id.file.0) != Some(id.file.1))
+    }
+
+    /// The number of removed partition files that the current view keeps open.
+    pub fn view_files(&self) -> usize {
+        self.removed_files_of_view().filter(|file| !file.is_segment()).count()
     }
 
     /// The memory of the current view. It does not count against the limit.

@@ -2,10 +2,12 @@
 //!
 //! Invariant: the bytes of a [`Record`] have been verified.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use annulus_object::{Clock, Dot};
 
+use crate::ReadError;
 use crate::format::record::RecordRef;
 use crate::index::{IndexHash, Place};
 use crate::log::instance::Commit;
@@ -71,6 +73,28 @@ impl ReadPlan {
     pub(crate) fn file_and_use(&self) -> (u16, u64) {
         (self.file, self.file_use)
     }
+
+    /// The size of its record, or a little more.
+    pub(crate) fn record_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The whole blocks that hold its record, in a file of this length.
+    pub(crate) fn blocks(&self, file_bytes: u64) -> Range<u64> {
+        let start = self.offset & !4095;
+        assert!(start < file_bytes, "the index names records that were read or written");
+        start..(self.offset + self.bytes as u64).next_multiple_of(4096).min(file_bytes)
+    }
+
+    /// Extracts and verifies its record from those blocks.
+    pub(crate) fn record_in<'a>(&self, blocks: &'a [u8]) -> Result<RecordRef<'a>, ReadError> {
+        let start = usize::try_from(self.offset % 4096).expect("below 4096");
+        let record = RecordRef::check(blocks.get(start..).unwrap_or_default()).map_err(ReadError::Corrupt)?;
+        if IndexHash::of(record.hash()) != self.hash || record.dot().clock != self.clock {
+            return Err(ReadError::Misplaced);
+        }
+        Ok(record)
+    }
 }
 
 /// The result of a lookup without I/O.
@@ -122,7 +146,7 @@ impl ScanEntry {
     pub(crate) fn record_bytes(&self) -> usize {
         match self {
             Self::InMemory(record) => record.bytes.len(),
-            Self::OnDisk(plan) => plan.bytes,
+            Self::OnDisk(plan) => plan.record_bytes(),
         }
     }
 }

@@ -136,6 +136,26 @@ fn seeds_catch_a_view_that_saves_too_little() {
     }
 }
 
+/// Between the first writes of the cold keys, further hot ones make compactions replace all files again and again.
+#[test]
+fn a_long_cut_keeps_few_removed_files_open() {
+    const COLD_KEYS: usize = 200;
+    let mut run = Run::new(1, Durability::Sync);
+    let cold_key = |number: usize| format!("cold-{number}").into_bytes();
+    (0..COLD_KEYS).for_each(|number| run.node.write(&cold_key(number), Some((b"old".to_vec(), 0))));
+    run.write(200);
+    let expected = run.present_keys();
+    let cut = run.cuts.begin();
+    let mut most_files = 0;
+    for number in 0..COLD_KEYS {
+        run.node.write(&cold_key(number), Some((b"new".to_vec(), 0)));
+        run.write(20);
+        most_files = most_files.max(run.node.cores[0].view_files());
+    }
+    assert!((1..=2 * owned(0, 1).len()).contains(&most_files), "{most_files}");
+    assert_eq!(run.read(cut, 0), Ok(expected));
+}
+
 /// The result of reading a cut after something has happened.
 fn read_after(durability: Durability, event: impl FnOnce(&mut Run, CutId)) -> Result<Keys, String> {
     let mut run = Run::new(1, durability);
