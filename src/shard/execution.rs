@@ -71,6 +71,7 @@ pub mod waiting;
 mod watches;
 mod window;
 pub(super) mod worker;
+mod write_set;
 
 use std::collections::VecDeque;
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -10,8 +10,9 @@ use annulus_object::value::{self, Collection};
 
 use super::deferred::{in_cluster_format, random_id};
 use super::object::ReadObject;
-use super::paxos::{Round, WriteSet};
+use super::paxos::Round;
 use super::proposer_ids::{ProposerIds, WriteId};
+use super::write_set::WriteSet;
 use crate::commands::draft::{Change, NewValue};
 use crate::shard::core::Core;
 

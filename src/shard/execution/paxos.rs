@@ -63,6 +63,7 @@ use super::task_queues::{BatchState, TRIES_MAX, TaskQueues};
 use super::transaction::CleanupWaiter;
 use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
+use super::write_set::WriteSet;
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Change;
@@ -104,15 +105,6 @@ pub(super) struct Round {
     pub(super) intent: Option<Outcome>,
     /// The context that it has read, if its write leaves some of those siblings.
     spared: Option<Box<Context>>,
-}
-
-/// The result of a batch, with a tree as its encoded root.
-pub(super) struct WriteSet {
-    pub(super) change: Change,
-    /// The birth of a value that it sets; `None` if the value is born now.
-    pub(super) value_dot: Option<Dot>,
-    /// See [`Batch::tree_map`].
-    pub(super) tree_map: Option<Vec<u8>>,
 }
 
 impl Round {

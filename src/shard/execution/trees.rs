@@ -39,6 +39,7 @@ mod auditor;
 mod audits;
 mod cache;
 mod checkpoint;
+mod checkpoint_id;
 mod expired_fields;
 mod fetch;
 mod held_rounds;
@@ -71,7 +72,7 @@ pub(super) use fetch::FetchAccount;
 use long_replies::LongReplies;
 pub(super) use long_replies::UnfinishedReply;
 pub(super) use records::RecordOperation;
-use records::Records;
+use records::{Records, Requester};
 pub(super) use source::TreeSource;
 use sweeper::Sweeper;
 pub(super) use sweeper::is_fence;
@@ -192,7 +193,9 @@ impl<D: Disk> Execution<D> {
         self.renew_held_rounds(core);
         self.tick_sweeper(core);
         self.tick_audits(core);
-        self.trees.throttle.tick(core.now_us(), &mut self.trees.records);
+        for checkpoint in self.trees.throttle.take_due(core.now_us()) {
+            self.trees.records.await_commit(None, Requester::Checkpoint(checkpoint));
+        }
         core.counts.set(Metric::OpenTreeBytes, self.trees.memory_bytes() as u64);
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
         core.counts.set(Metric::LongRedoLogs, self.trees.sweeper.long_logs() as u64);

@@ -10,14 +10,14 @@ use annulus_engine::Disk;
 use annulus_object::value::{self, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
-use super::{Round, Sent, WriteSet, write_for};
+use super::{Round, Sent, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::round_options;
 use crate::shard::execution::batch::Batch;
-use crate::shard::execution::deferred::{defer, has_versions};
+use crate::shard::execution::deferred::defer;
 use crate::shard::execution::folds::collected;
 use crate::shard::execution::merging::add_versions;
 use crate::shard::execution::object::ReadObject;
@@ -27,6 +27,7 @@ use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of}
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::trees::is_fence;
+use crate::shard::execution::write_set::{WriteSet, copy_for_receipt, value_dot_of};
 use crate::shard::execution::{Answers, Execution};
 
 /// Whether a round without a change has to make its key's value the only sibling.
@@ -78,42 +79,6 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
     round.intent.is_some()
         || must_supersede_unread(round)
         || round.mode == CommitMode::Paxos && round.tasks.iter().any(needs_proof) && object.latest().is_some()
-}
-
-/// Whether a change leaves the fields of a packed hash with field expiries as they are. EXPIRE rewrites its summary, and
-/// is a copy all the same (rule S17). HSET of an equal value is none: it counts as growth.
-#[inline]
-fn only_sets_key_expiry(change: &Change, object: &ReadObject<'_>) -> bool {
-    let Change::Set { value: NewValue::Collection(packed), .. } = change else { return false };
-    value::has_field_expiries(packed)
-        && value::only_removes(packed)
-        && !object.is_folded()
-        && change.collection().zip(object.collection()).is_some_and(|(new, old)| new.iter().eq(old.iter()))
-}
-
-/// Turns a new expiry of a packed collection into a copy of it (rule S17), which can take a receipt.
-#[inline]
-pub(super) fn copy_for_receipt(write_set: &mut WriteSet, object: &ReadObject<'_>) {
-    let Change::Expiry(expires_at_ms) = write_set.change else { return };
-    let Some((shown, collection)) = object.visible().zip(object.collection()) else { return };
-    if object.is_folded() || has_versions(object) {
-        return;
-    }
-    let mut packed = collection.packed().to_vec();
-    value::set_only_removes(&mut packed, true);
-    write_set.change = Change::Set { value: NewValue::Collection(packed), expires_at_ms };
-    write_set.value_dot = Some(shown.value_dot_of_copy());
-}
-
-/// The value dot of a write that changes a value with this birth. With `is_copy`, no client has changed it.
-#[inline(always)]
-pub(super) fn value_dot_of(core: &Core, object: &ReadObject<'_>, change: &Change, birth: Dot, is_copy: bool) -> Dot {
-    match object.shown() {
-        Some(shown) if is_copy || only_sets_key_expiry(change, object) => shown.value_dot_of_copy(),
-        // An older build would sort the value dot of a change below that of a copy.
-        _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
-        _ => Dot::of_change(birth.clock, core.now.unix_ms),
-    }
 }
 
 impl<D: Disk> Batch<'_, D> {

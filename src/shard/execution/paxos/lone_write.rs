@@ -19,10 +19,9 @@ use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::event::Put;
 use annulus_engine::Disk;
 
-use super::accept::{copy_for_receipt, value_dot_of};
 use super::own_copy::{is_ordinary, may_run_on, writes};
 use super::preparation::extends_purgeable_value;
-use super::{Round, Sent, WriteSet, write_for};
+use super::{Round, Sent, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, Computed, NewValue};
 use crate::commands::table::{Command, Route};
@@ -38,6 +37,7 @@ use crate::shard::execution::request::{ReplyBytes, Request};
 use crate::shard::execution::task::{CommitMode, Task};
 use crate::shard::execution::task_queues::TaskQueue;
 use crate::shard::execution::trees::paging;
+use crate::shard::execution::write_set::{WriteSet, copy_for_receipt, value_dot_of};
 use crate::shard::execution::{Answers, Execution};
 
 /// A longer reply buffer is not kept for the next command.

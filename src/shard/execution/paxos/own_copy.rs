@@ -12,8 +12,8 @@ use annulus_cluster::data_plane::effect::Reach;
 use annulus_engine::Disk;
 use annulus_object::value;
 
+use super::Round;
 use super::preparation::needs_preparation;
-use super::{Round, WriteSet};
 use crate::bugs;
 use crate::commands::draft::Change;
 use crate::shard::core::Core;
@@ -22,6 +22,7 @@ use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::own_writes::OwnWrites;
 use crate::shard::execution::protocol_requests::quorum;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
+use crate::shard::execution::write_set::WriteSet;
 use crate::shard::execution::{Answers, Execution};
 
 /// The write of a larger command would not fit a conditional accept, so the command would run twice.

@@ -15,7 +15,7 @@ use annulus_engine::Disk;
 use annulus_object::value::field_expiry;
 use annulus_object::{Actor, Clock, Dot, SiblingRef, retention};
 
-use super::{Round, WriteSet};
+use super::Round;
 use crate::bugs;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::Change;
@@ -23,6 +23,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::TaskQueues;
+use crate::shard::execution::write_set::WriteSet;
 use crate::shard::execution::{Answers, Execution};
 
 /// A command is refused if so many preparatory writes have failed, or were replaced by other clients.

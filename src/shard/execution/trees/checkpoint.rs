@@ -27,7 +27,6 @@ use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::task_queues::TaskQueues;
-pub(super) use running::CheckpointId;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
 use running::{Plan, Running};
 

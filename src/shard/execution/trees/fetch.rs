@@ -27,6 +27,8 @@ use crate::shard::execution::transaction::BatchMemory;
 const WINDOW: usize = 128;
 /// Fewer large pages are read or loaded at once: about this many bytes.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;
+/// A node that lacks more segments has not followed the tree. Its first fetch lets other rounds pass.
+pub(super) const RECENT_SEGMENTS_MAX: usize = 8;
 /// A larger page is loaded only for the command that waits for it, whose limit it counts against.
 const PREFETCHED_PAGE_BYTES_MAX: usize = 32 << 10;
 

@@ -5,7 +5,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_engine::Disk;
 
-use super::FetchAccount;
+use super::fetch::{FetchAccount, RECENT_SEGMENTS_MAX};
 use crate::commands::paged::{Obstacle, OpenTree};
 use crate::shard::core::Core;
 use crate::shard::execution::deferred::Folded;
@@ -15,9 +15,6 @@ use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::worker::HeldRound;
 use crate::shard::execution::{Answers, Execution};
-
-/// A node that lacks more segments has not followed the tree. Its first fetch lets other rounds pass.
-pub(super) const RECENT_SEGMENTS_MAX: usize = 8;
 
 impl Round {
     /// Whether it goes on after a fetch of the segments that have stopped it.

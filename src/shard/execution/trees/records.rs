@@ -16,7 +16,7 @@ use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_versio
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
-use super::checkpoint::CheckpointId;
+use super::checkpoint_id::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
@@ -82,10 +82,21 @@ pub(in crate::shard::execution) struct RecordRead {
 /// An owner at the moment when its read was answered. Commands may change it before the job that has asked runs again.
 #[derive(Debug)]
 pub(in crate::shard::execution) struct OwnerRead {
-    pub(super) object: Vec<u8>,
-    pub(super) unix_ms: u64,
-    /// The tree whose root a transaction could still write, even if the stored one had expired.
-    pub(super) lent_tree: Option<TreeId>,
+    object: Vec<u8>,
+    unix_ms: u64,
+    lent_tree: Option<TreeId>,
+}
+
+impl OwnerRead {
+    /// The owner, with the values that were alive at that moment.
+    pub(super) fn object(&self) -> ReadObject<'_> {
+        ReadObject::new(&self.object, self.unix_ms)
+    }
+
+    /// Whether a transaction could still write a tree's root, even if the stored one had expired.
+    pub(super) fn was_lent(&self, tree: TreeId) -> bool {
+        self.lent_tree == Some(tree)
+    }
 }
 
 /// The root that a page or an anchor is written for.

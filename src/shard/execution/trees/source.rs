@@ -6,8 +6,7 @@ use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
 use super::checkpoint::{DRAIN_US, IDLE_US, RootWrite, Writer};
-use super::fetch::{WINDOW_BYTES, supply_from_memory};
-use super::held_rounds::RECENT_SEGMENTS_MAX;
+use super::fetch::{RECENT_SEGMENTS_MAX, WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::{NotLoaded, Stop};
 use crate::commands::data::Version;

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::checkpoint::CheckpointId;
-use super::records::{Records, Requester};
+use super::checkpoint_id::CheckpointId;
 use crate::shard::core::Core;
 
 /// A request holds for this long.
@@ -45,12 +44,10 @@ impl Throttle {
         is_requested
     }
 
-    /// Resumes the checkpoints whose lease or delay has ended.
-    pub(super) fn tick(&mut self, now_us: u64, records: &mut Records) {
+    /// Takes the checkpoints whose lease or delay has ended.
+    pub(super) fn take_due(&mut self, now_us: u64) -> Vec<CheckpointId> {
         self.leases.retain(|_, end_us| now_us < *end_us);
         let is_due = |it: &mut DelayedCheckpoint| it.deadline_us <= now_us || !self.leases.contains_key(&it.owner);
-        for checkpoint in self.delayed.extract_if(.., is_due) {
-            records.await_commit(None, Requester::Checkpoint(checkpoint.id));
-        }
+        self.delayed.extract_if(.., is_due).map(|checkpoint| checkpoint.id).collect()
     }
 }

@@ -24,7 +24,7 @@ use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::own_writes::{OwnWrite, Written};
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::paxos::{Round, WriteSet, write_for};
+use crate::shard::execution::paxos::{Round, write_for};
 use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::suspects::request_options;
@@ -32,6 +32,7 @@ use crate::shard::execution::task::CommitMode;
 use crate::shard::execution::transaction::message::Message;
 use crate::shard::execution::transaction::outcomes::outcome_of;
 use crate::shard::execution::transaction::{CleanupWaiter, TransactionRequest};
+use crate::shard::execution::write_set::WriteSet;
 
 /// A participant's intent.
 pub(super) struct Voting {

@@ -12,13 +12,14 @@ use std::collections::BTreeSet;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Commit, Disk, Engine, Key};
 use annulus_object::Dot;
-use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, Progress, TreeId};
+use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, Progress};
 
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::trees::Trees;
+use crate::shard::execution::trees::checkpoint_id::CheckpointId;
 use crate::shard::execution::trees::records::{Records, Requester, RootVersion, Update};
 use crate::shard::execution::trees::sweeper::RENEWAL_US;
 
@@ -27,12 +28,6 @@ const WINDOW: usize = 1024;
 
 /// Some writes, and what they achieve.
 pub(super) type Plan = (Checkpoint, Progress);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::shard::execution) struct CheckpointId {
-    tree: TreeId,
-    serial: u64,
-}
 
 /// The checkpoints of a root that is about to be written.
 #[derive(Debug)]
@@ -92,7 +87,7 @@ fn ceiling_of(checkpoint: &Checkpoint) -> u64 {
 impl Running {
     fn new(serial: u64, (checkpoint, progress): Plan, writes_back: bool, root: RootVersion, now_us: u64) -> Self {
         Self {
-            id: CheckpointId { tree: checkpoint.root.tree, serial },
+            id: CheckpointId::new(checkpoint.root.tree, serial),
             bytes: checkpoint.pages.iter().filter_map(|page| page.bytes()).map(<[u8]>::len).sum(),
             checkpoint,
             progress,
@@ -117,7 +112,7 @@ impl Running {
         let anchor = Anchor { owner: owner.name.to_vec(), ceiling: ceiling_of(&self.checkpoint).max(ceiling) };
         let update = Update::Anchor { anchor, root: self.root, renews: self.phase != Phase::Anchor };
         self.writes += 1;
-        let name = InternalName::Anchor(self.id.tree).encode();
+        let name = InternalName::Anchor(self.id.tree()).encode();
         records.write(OwnedKey::of(&engine.key(&name, owner.partition)), update, Requester::Checkpoint(self.id));
     }
 }
@@ -184,7 +179,7 @@ impl Trees {
         is_stored: bool,
     ) {
         let records = &mut self.records;
-        let tree = id.tree;
+        let tree = id.tree();
         let state = self.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
         let at = state.running.iter().position(|running| running.id == id).expect("a checkpoint ends after its writes");
         let running = &mut state.running[at];

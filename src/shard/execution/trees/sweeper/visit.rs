@@ -58,15 +58,15 @@ async fn check_owner<D: Disk>(io: &ExecutionIo<D>, sweep: &mut Sweep) {
         io.request(|execution, _, read| execution.trees.records.read(owner, Readers::One, Requester::Owner(read)));
     let Some(read) = read.await else { return };
     let is_standalone = io.view().cluster.is_standalone();
-    let object = ReadObject::new(&read.object, read.unix_ms);
+    let object = read.object();
     let is_shown = object.shown().is_some_and(|shown| is_root_of(sweep.tree, &shown));
     // No round removes a root that another sibling hides on a standalone node.
     let is_hidden = is_standalone
-        && object.siblings().any(|sibling| sibling.is_live(read.unix_ms) && is_root_of(sweep.tree, &sibling));
+        && object.siblings().any(|sibling| sibling.is_live(object.now_ms) && is_root_of(sweep.tree, &sibling));
     if is_shown || is_hidden {
         tend(io, sweep, &object, clock).await;
     } else if is_standalone {
-        let is_fenced = read.lent_tree != Some(sweep.tree) && commit_owner(io, sweep.owner.clone()).await;
+        let is_fenced = !read.was_lent(sweep.tree) && commit_owner(io, sweep.owner.clone()).await;
         sweep.fences = if is_fenced { sweep.fences + 1 } else { 0 };
     } else if fence(io, sweep).await {
         let now_us = io.view().now_us();
