@@ -81,12 +81,10 @@ impl<D: Disk> Engine<D> {
             if self.view.check(cut, plan.partition).is_err() {
                 continue;
             }
-            match blocks
-                .ok()
-                .and_then(|blocks| plan.record_in(blocks.as_slice()).ok().map(|record| record.bytes().into()))
-            {
-                Some(record) => self.view.move_to_memory(&plan, record),
-                None => self.view.lose(ViewLost::Unreadable),
+            let blocks = blocks.unwrap_or_default();
+            match plan.record_in(blocks.as_slice()) {
+                Ok(record) => self.view.move_to_memory(&plan, record.bytes().into()),
+                Err(_) => self.view.lose(ViewLost::Unreadable),
             }
         }
         self.limit_view_memory();

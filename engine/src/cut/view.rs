@@ -9,7 +9,7 @@
 //!
 //! Invariant: the view never delays or refuses a write. If it cannot save a state, it is lost as a whole.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -34,6 +34,8 @@ const _: () = assert!(SAVED_KEY_BYTES <= 350, "the manual gives this size");
 
 /// A tick closes so many files. Each takes a second descriptor meanwhile.
 const CLOSED_PER_TICK: usize = 32;
+/// A tick frees so many saved keys. All keys of a lost view at once would stall the core.
+const FREED_PER_TICK: usize = 8192;
 
 /// Why a core cannot be read as of a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -120,6 +122,8 @@ pub(crate) struct CutView<F> {
     bytes: usize,
     /// The files that it no longer keeps. The next ticks close them in the background.
     released_files: Vec<F>,
+    /// The keys that it no longer needs. The next ticks free them.
+    released_keys: Vec<btree_map::IntoValues<IndexHash, Option<SavedKey>>>,
     /// A step of `evacuation` is in flight.
     pub(super) is_evacuating: bool,
 }
@@ -133,6 +137,7 @@ impl<F> CutView<F> {
             partitions: BTreeMap::new(),
             bytes: 0,
             released_files: Vec::new(),
+            released_keys: Vec::new(),
             is_evacuating: false,
         }
     }
@@ -151,7 +156,20 @@ impl<F> CutView<F> {
     fn release(&mut self, goes: impl Fn(u16) -> bool) {
         for (_, saved) in self.partitions.extract_if(.., |partition, _| goes(*partition)) {
             self.bytes -= saved.bytes;
+            self.released_keys.push(saved.keys.into_values());
             self.released_files.extend(saved.files.into_values().map(|kept| kept.file.0));
+        }
+    }
+
+    fn free_some_keys(&mut self) {
+        let mut left = FREED_PER_TICK;
+        while left > 0
+            && let Some(keys) = self.released_keys.last_mut()
+        {
+            left -= keys.take(left).count();
+            if keys.len() == 0 {
+                self.released_keys.pop();
+            }
         }
     }
 
@@ -292,16 +310,20 @@ impl<D: Disk> Engine<D> {
             versions: self.keydir.versions_of_entry(partition, &entry).siblings.into_iter().collect(),
             is_hidden: self.keydir.database_of(partition, &entry) == Database::HIDDEN,
             // A place takes less memory than a copy out of the log cache.
-            record: match self.is_memory().then(|| self.copy_of(partition, &entry)).flatten() {
-                Some(record) => ScanEntry::InMemory(record),
-                None => ScanEntry::OnDisk(self.plan(partition, &entry)),
+            record: if self.is_memory() {
+                self.copy_or_place(partition, &entry)
+            } else {
+                ScanEntry::OnDisk(self.plan(partition, &entry))
             },
         })
     }
 
-    /// An entry's record with its checksum, if that needs no disk read.
-    fn copy_of(&mut self, partition: u16, entry: &Entry) -> Option<Rc<Record>> {
-        Some(Rc::new(Record::new(Rc::from(self.checksummed_record(partition, entry)?))))
+    /// An entry's record with its checksum, or its place if it needs a disk read.
+    fn copy_or_place(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
+        match self.checksummed_record(partition, entry) {
+            Some(record) => ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record)))),
+            None => ScanEntry::OnDisk(self.plan(partition, entry)),
+        }
     }
 
     /// Frees what the reader no longer needs, and limits the files that the view keeps.
@@ -316,6 +338,7 @@ impl<D: Disk> Engine<D> {
             }
             self.limit_removed_files(cut);
         }
+        self.view.free_some_keys();
         if !self.view.released_files.is_empty() {
             let staying = self.view.released_files.len().saturating_sub(CLOSED_PER_TICK);
             let files = self.view.released_files.split_off(staying);
@@ -392,10 +415,7 @@ impl<D: Disk> Engine<D> {
             } else if let Some(full_hash) = pending.get(&hash) {
                 self.present_state(partition, *full_hash).map(|key| key.record)
             } else {
-                self.visible(partition, hash, self.now_ms).map(|entry| match self.copy_of(partition, &entry) {
-                    Some(record) => ScanEntry::InMemory(record),
-                    None => ScanEntry::OnDisk(self.plan(partition, &entry)),
-                })
+                self.visible(partition, hash, self.now_ms).map(|entry| self.copy_or_place(partition, &entry))
             };
             bytes += record.as_ref().map_or(0, ScanEntry::record_bytes);
             records.push(record);
