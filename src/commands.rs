@@ -22,6 +22,7 @@ pub mod glob;
 pub(crate) mod growth;
 pub mod owned_args;
 pub(crate) mod paged;
+pub(crate) mod read_object;
 pub mod server;
 pub mod session;
 pub mod table;

@@ -33,7 +33,6 @@ mod listings;
 mod long_command;
 mod memory_waiters;
 mod merging;
-mod object;
 mod operations;
 pub mod own_writes;
 mod owned_key;

@@ -52,6 +52,12 @@ impl Surroundings {
         self.is_alone
     }
 
+    /// Whether a SET gets a second round if it meets a promise (rule S25).
+    #[inline]
+    pub(in crate::shard) fn has_promise_reports(&self) -> bool {
+        !self.is_standalone() && self.view.routes.supports(Feature::PromiseReports)
+    }
+
     /// Tells handlers what the members support. The next tick brings the cluster time.
     pub(in crate::shard) fn configure(&self, collections: &mut CollectionState) {
         let lacks = |feature| !self.is_standalone() && !self.view.routes.supports(feature);

@@ -3,9 +3,9 @@
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Dot};
 
-use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use crate::bugs;
+use crate::commands::read_object::ReadObject;
 
 /// A blind write that a replica stored beside versions which it did not cover.
 #[derive(Debug, Clone, Copy)]

@@ -14,10 +14,10 @@ use annulus_object::value::transaction::{CommitRecord, Intent};
 use annulus_object::value::{self, or_map};
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
-use super::object::{ReadObject, without_removed};
 use super::readings::Reading;
 use super::task::TaskKind;
 use super::{Execution, Fetched};
+use crate::commands::read_object::{ReadObject, without_removed};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -152,7 +152,7 @@ impl<D: Disk> Execution<D> {
         if Intent::is_in(&bytes) {
             return self.transactions.sweep_intent(&key);
         }
-        let bytes = without_removed(core, self.engine(), key.partition, &bytes);
+        let bytes = without_removed(&bytes, self.engine().eviction_horizon(key.partition), core.cluster.view.dead);
         let object = ReadObject::new(&bytes, core.now.unix_ms);
         let is_first = core.cluster.reachable_replicas(key.partition).next() == Some(core.cluster.view.own);
         if let Some(record) = object.shown().and_then(|shown| CommitRecord::decode(shown.value?))

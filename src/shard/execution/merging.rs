@@ -9,11 +9,11 @@ use annulus_object::value::or_map::{Edits, OrMap, Update};
 use annulus_object::value::{self, Collection};
 
 use super::deferred::{in_cluster_format, random_id};
-use super::object::ReadObject;
 use super::paxos::Round;
 use super::proposer_ids::{ProposerIds, WriteId};
 use super::write_set::WriteSet;
 use crate::commands::draft::{Change, NewValue};
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 
 /// Rewrites a change that would leave the map behind as one that sets a collection.

@@ -16,9 +16,9 @@ use annulus_engine::{Disk, Engine};
 use annulus_object::Dot;
 use smallvec::SmallVec;
 
-use super::object::ReadObject;
 use super::request::ReplyBytes;
 use crate::commands::dynamo;
+use crate::commands::read_object::ReadObject;
 use crate::limits;
 use crate::shard::core::Core;
 

@@ -1,7 +1,7 @@
 //! Deletes the values that a FLUSHALL has removed although they were rewritten during it.
 //!
 //! An INCR or EXPIRE that runs during a FLUSHALL gives an old value a dot above the flush marker, so the engine keeps
-//! it. Commands do not see it, because they compare the marker with the value's birth (`object::without_flushed`). But
+//! it. Commands do not see it, because they compare the marker with the value's birth (`read_object::without_flushed`). But
 //! DBSIZE and SCAN would count it, and it would take space for ever. So while a FLUSHALL is in progress, each replica
 //! records the keys that it stores such values for, and afterwards deletes them in CASPaxos rounds.
 //!

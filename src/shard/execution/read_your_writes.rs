@@ -23,10 +23,10 @@ use annulus_object::{Actor, ContextView, Dot, ObjectView};
 use super::Execution;
 use super::cart_cache::{CachedObject, CartCache};
 use super::deferred::is_cart;
-use super::object::ReadObject;
 use super::own_writes::{CartWrite, OwnWrite, OwnWrites, Written, misses_own_write};
 use super::paxos::Round;
 use super::request::Target;
+use crate::commands::read_object::ReadObject;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 

@@ -13,17 +13,9 @@ use annulus_engine::{Disk, Engine};
 use annulus_object::Clock;
 use annulus_object::value::{self, Receipt, Receipts};
 
-use super::object::ReadObject;
 use crate::commands::draft::{Change, NewValue};
+use crate::commands::read_object::{KEPT_MS, ReadObject, kept_until_ms};
 use crate::shard::core::Core;
-
-/// How long an emptied collection, and the receipts of an idle one, are kept.
-const KEPT_MS: u64 = 60_000;
-
-/// The expiry of a collection that is emptied now.
-pub(super) fn kept_until_ms(now_ms: u64) -> u64 {
-    now_ms + KEPT_MS
-}
 
 /// The clock up to which a key's history may have left no trace in an object.
 pub(super) fn history_clock<D: Disk>(

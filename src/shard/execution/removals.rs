@@ -11,11 +11,11 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Key, Removal, RemovalCause};
 use annulus_object::value::transaction::Intent;
 
-use super::object::ReadObject;
 use super::operations::Purpose;
 use super::readings::Reading;
 use super::task_queues::BatchState;
 use super::{Execution, Fetched};
+use crate::commands::read_object::ReadObject;
 use crate::config::EventClasses;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;

@@ -21,9 +21,7 @@ use annulus_object::value;
 use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{Database, encode_object};
 
-use super::deferred::Folded;
 use super::engine_key::Fetched;
-use super::object::ReadObject;
 use super::readings::{Reading, Readings};
 use super::request::{Reply, ReplyTo, Request};
 use super::stored_intents::StoredIntents;
@@ -31,6 +29,7 @@ use super::transaction::outcome_cache::OutcomeCache;
 use crate::commands::backup::wire;
 use crate::commands::consistency::Count;
 use crate::commands::data::parse_integer;
+use crate::commands::read_object::{Folded, ReadObject};
 use crate::commands::table::{Command, Row};
 use crate::commands::{glob, scan_options};
 use crate::limits;

@@ -23,8 +23,8 @@ use annulus_cluster::control_plane::membership::Stamp;
 use annulus_engine::{Key, Limits};
 use annulus_object::{Clock, Context, Dot, KeyMap};
 
-use super::object::ReadObject;
 use super::owned_key::OwnedKey;
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 
 /// The interval between two reads of an absent key.

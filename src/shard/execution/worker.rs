@@ -14,9 +14,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_engine::Disk;
 
-use super::deferred::Folded;
 use super::long_command::LongCommand;
-use super::object::{ReadObject, without_removed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
 use super::task::CommitMode;
@@ -24,6 +22,7 @@ use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::LongPass;
 use super::{Answers, Execution};
 use crate::commands::call::Halt;
+use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
@@ -251,7 +250,11 @@ impl<D: Disk> Execution<D> {
         };
         let HeldRound { mut round, object, reach, read_ms, .. } = *held;
         self.tasks.of(round.hash).enter(BatchState::Loading);
-        let current = without_removed(core, self.engine(), round.target().key.partition, &object);
+        let current = without_removed(
+            &object,
+            self.engine().eviction_horizon(round.target().key.partition),
+            core.cluster.view.dead,
+        );
         let object = ReadObject::new(&object, read_ms);
         let current = ReadObject::new(&current, core.now.unix_ms);
         let folded = Folded::of(&object, read_ms);

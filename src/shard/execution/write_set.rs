@@ -5,8 +5,8 @@ use annulus_cluster::placement::route::Routes;
 use annulus_object::{Dot, value};
 
 use super::deferred::has_versions;
-use super::object::ReadObject;
 use crate::commands::draft::{Change, NewValue};
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 
 /// The result of a batch, with a tree as its encoded root.

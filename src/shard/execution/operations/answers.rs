@@ -8,10 +8,9 @@ use annulus_object::{Dot, lww};
 
 use super::{CartRead, Operation, Purpose, Reader};
 use crate::commands::dynamo;
+use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::shard::core::Core;
 use crate::shard::execution::conflict::Conflict;
-use crate::shard::execution::deferred::Folded;
-use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::own_writes::{OwnWrite, Written, misses_own_write};
 use crate::shard::execution::request::{QueueId, Target};
 use crate::shard::execution::task::TaskKind;
@@ -77,7 +76,8 @@ impl<D: Disk> Execution<D> {
         reach: Reach,
     ) {
         // A replica may have replied before it knew the eviction horizon that another reply has brought.
-        let object = without_removed(core, self.engine(), operation.partition, object);
+        let object =
+            without_removed(object, self.engine().eviction_horizon(operation.partition), core.cluster.view.dead);
         // The replicas may not have merged the siblings yet.
         let object = if operation.is_lww { lww::without_losers(object) } else { object };
         self.on_found(core, answers, (token, operation), &object, reach);

@@ -13,6 +13,7 @@ use annulus_object::{Actor, Context, Dot, Write};
 use super::{Round, Sent, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, NewValue};
+use crate::commands::read_object::ReadObject;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::round_options;
@@ -20,7 +21,6 @@ use crate::shard::execution::batch::Batch;
 use crate::shard::execution::deferred::defer;
 use crate::shard::execution::folds::collected;
 use crate::shard::execution::merging::add_versions;
-use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::operations::WriteFacts;
 use crate::shard::execution::protocol_requests::put_request;
 use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of};
@@ -206,7 +206,7 @@ impl<D: Disk> Execution<D> {
         let mut context = match sparing {
             _ if !replaces => Context::default(),
             Some(sparing) => sparing,
-            None if round.mode == CommitMode::Paxos => object.context_after_prepare(core),
+            None if round.mode == CommitMode::Paxos => object.context_after_prepare(core.cluster.has_promise_reports()),
             None => object.context_to_replace(),
         };
         if must_fence || matches!(round.tasks[0].kind, TaskKind::Rewrite) {

@@ -24,11 +24,11 @@ use super::preparation::extends_purgeable_value;
 use super::{Round, Sent, write_for};
 use crate::bugs;
 use crate::commands::draft::{Change, Computed, NewValue};
+use crate::commands::read_object::{ReadObject, without_flushed};
 use crate::commands::table::{Command, Route};
 use crate::shard::core::Core;
 use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::run_handler;
-use crate::shard::execution::object::{ReadObject, without_flushed};
 use crate::shard::execution::operations::{Purpose, WriteFacts};
 use crate::shard::execution::own_writes::{OwnWrites, Written};
 use crate::shard::execution::protocol_requests::{put_request, quorum};
@@ -202,7 +202,7 @@ impl<D: Disk> Execution<D> {
         let target = request.target();
         let write =
             write_for(target, object, &write_set.change, write_set.value_dot).expect("the change needs a write");
-        let context = object.context_after_prepare(core);
+        let context = object.context_after_prepare(core.cluster.has_promise_reports());
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
         let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
         let options = RequestOptions::default().with_if(RequestOptions::HAS_RECEIPT, receipt.is_some());

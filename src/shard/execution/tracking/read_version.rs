@@ -5,7 +5,7 @@ use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::tree::RootId;
 use annulus_object::{Clock, Context, Dot, SiblingRef, value};
 
-use crate::shard::execution::object::ReadObject;
+use crate::commands::read_object::ReadObject;
 
 /// The expiry of a value that has none.
 pub(super) const NEVER: u64 = u64::MAX;

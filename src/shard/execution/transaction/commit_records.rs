@@ -17,10 +17,10 @@ use annulus_replica_store::ReplicaStore;
 
 use super::message::Message;
 use super::{TransactionRequest, Transactions};
+use crate::commands::read_object::{ReadObject, without_evicted};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::object::{ReadObject, without_evicted};
 use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::protocol_requests::majority_quorum;
 

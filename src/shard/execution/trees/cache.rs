@@ -12,8 +12,8 @@ use annulus_object::KeyMap;
 use annulus_object::value::tree::RootId;
 
 use crate::commands::paged::{Obstacle, OpenTree};
+use crate::commands::read_object::ReadObject;
 use crate::node::shared::page_budget::{PageAccount, PageBudget};
-use crate::shard::execution::object::ReadObject;
 
 /// A tree that was not used for this long is closed.
 const IDLE_US: u64 = 240_000_000;

@@ -7,9 +7,8 @@ use annulus_engine::Disk;
 
 use super::fetch::{FetchAccount, RECENT_SEGMENTS_MAX};
 use crate::commands::paged::{Obstacle, OpenTree};
+use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::shard::core::Core;
-use crate::shard::execution::deferred::Folded;
-use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::task_queues::BatchState;
@@ -59,7 +58,11 @@ impl<D: Disk> Execution<D> {
         while let Some(hash) = self.trees.resumed_rounds.pop_front() {
             let (round, object, reach) = self.trees.held_rounds.remove(&hash).expect("it was held").into_read();
             self.tasks.of(hash).enter(BatchState::Loading);
-            let object = without_removed(core, self.engine(), round.target().key.partition, &object);
+            let object = without_removed(
+                &object,
+                self.engine().eviction_horizon(round.target().key.partition),
+                core.cluster.view.dead,
+            );
             let object = ReadObject::new(&object, core.now.unix_ms);
             let folded = Folded::of(&object, core.now.unix_ms);
             self.run_and_commit(core, answers, round, object.with(folded.as_ref()), reach);

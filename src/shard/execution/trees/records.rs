@@ -17,9 +17,9 @@ use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
 use super::checkpoint_id::CheckpointId;
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::protocol_requests::majority_quorum;

@@ -13,9 +13,9 @@ use crate::commands::data::Version;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, SiblingValues, Source, Value};
 use crate::commands::paged::{OpenTree, Pagination, Paging};
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 use crate::shard::execution::engine_key::{EngineKey, Unwritten};
-use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::receipts::history_clock;
 use crate::shard::execution::stops::Stops;
 

@@ -28,8 +28,8 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{RootId, TreeId};
 use annulus_object::{Clock, SiblingRef};
 
+use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
-use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::OwnedKey;
 
 /// The least time between two visits of an anchor.

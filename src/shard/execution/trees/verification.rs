@@ -17,10 +17,10 @@ use annulus_object::{ObjectView, value};
 
 use super::fetch::WINDOW_BYTES;
 use super::records::{Readers, RecordRead};
+use crate::commands::read_object::{ReadObject, without_removed};
 use crate::node::Phase;
 use crate::shard::core::Core;
 use crate::shard::execution::jobs::ExecutionIo;
-use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::jobs::Concurrent;
 
@@ -254,7 +254,7 @@ fn newest_roots<D: Disk>(
     let own = object_in_memory(engine, owner).filter(|own| versions(own).includes(&versions(&read)));
     let object = own.unwrap_or(read);
     let root_of = |object: &[u8]| {
-        let live = without_removed(core, engine, owner.partition, object);
+        let live = without_removed(object, engine.eviction_horizon(owner.partition), core.cluster.view.dead);
         let shown = ReadObject::new(&live, core.now.unix_ms).shown()?.value?;
         value::is_paged(shown).then(|| shown.to_vec())
     };

@@ -14,13 +14,12 @@ use annulus_object::{Context, Dot, Write, value};
 
 use super::{HeldLock, Vote};
 use crate::commands::consistency::ClientOptions;
+use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::batch::{Base, Batch};
-use crate::shard::execution::deferred::Folded;
 use crate::shard::execution::engine_key::EngineKey;
-use crate::shard::execution::object::{ReadObject, without_removed};
 use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::own_writes::{OwnWrite, Written};
 use crate::shard::execution::owned_key::OwnedKey;
@@ -51,7 +50,11 @@ fn has_vanished<D: Disk>(
     after: Option<Write<'_>>,
 ) -> bool {
     let Some(shown) = object.visible() else { return false };
-    let current = without_removed(core, engine, round.target().key.partition, object.encoded());
+    let current = without_removed(
+        object.encoded(),
+        engine.eviction_horizon(round.target().key.partition),
+        core.cluster.view.dead,
+    );
     let lives_on = |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
     *current != *object.encoded() || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
 }
@@ -85,7 +88,7 @@ impl<D: Disk> Execution<D> {
             object.rewrite_keeping_siblings()
         };
         let keeps_siblings = sparing.is_some();
-        let context = sparing.unwrap_or_else(|| object.context_after_prepare(core));
+        let context = sparing.unwrap_or_else(|| object.context_after_prepare(core.cluster.has_promise_reports()));
         let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {

@@ -8,11 +8,11 @@ use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::tree::{self, Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 
 use super::{CYCLE_US, FENCES, LiveTree, Sweep, is_root_of};
+use crate::commands::read_object::ReadObject;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::jobs::ExecutionIo;
-use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::trees::anchors::read_anchor;

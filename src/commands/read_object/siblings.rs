@@ -24,7 +24,7 @@ impl<'a> ReadObject<'a> {
     ///
     /// It always carries the shown value. It supersedes any write in doubt with a lower ballot, whose context may cover the
     /// spared siblings, so a later merge may leave only this write.
-    pub(in crate::shard::execution) fn rewrite_keeping_siblings(&self) -> (Write<'a>, Option<Context>) {
+    pub(crate) fn rewrite_keeping_siblings(&self) -> (Write<'a>, Option<Context>) {
         let write = self.latest().map_or(NO_VALUE, |_| self.rewrite_with_birth());
         let Some(shown) = self.shown else { return (write, None) };
         if !self.has_rivals() || self.is_folded() {
@@ -44,7 +44,7 @@ impl<'a> ReadObject<'a> {
 
     /// The same for a round that replaces an intent. If a DYN.PUT hides the value of the last Paxos write, only this
     /// write can keep that value until a client merges them (rule S22).
-    pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
+    pub(crate) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
         let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
         // A SET, in contrast, replaces the image.
         let is_beside_put = || self.has_plain_versioned_value() || mutated(Mutation::ImageOutlivesSet);
@@ -60,13 +60,13 @@ impl<'a> ReadObject<'a> {
 
     /// Whether a read goes without a rewrite, which could replace a sibling that no client has read (rules S21 and S22).
     /// Even one that spares the siblings could supersede a change in doubt, whose context then removes them.
-    pub(in crate::shard::execution) fn needs_no_rewrite(&self) -> bool {
+    pub(crate) fn needs_no_rewrite(&self) -> bool {
         (self.shows_plain_value() || self.awaits_merge() && !bugs::READ_SUPERSEDES_MERGE.is_on())
             && !mutated(Mutation::ReadRewritesPlainValue)
     }
 
     /// Whether it has a value of DYN.PUT that no Paxos write carries.
-    pub(in crate::shard::execution) fn has_plain_versioned_value(&self) -> bool {
+    pub(crate) fn has_plain_versioned_value(&self) -> bool {
         self.plain_values().any(|sibling| sibling.made_by().actor.is_versioned())
     }
 
@@ -76,7 +76,7 @@ impl<'a> ReadObject<'a> {
     }
 
     /// Whether it stays within a record's 32 MiB together with a copy of its value.
-    pub(in crate::shard::execution) fn has_room_for_copy(&self) -> bool {
+    pub(crate) fn has_room_for_copy(&self) -> bool {
         self.encoded().len() <= SPARED_BYTES_MAX
     }
 
@@ -92,7 +92,7 @@ impl<'a> ReadObject<'a> {
     }
 
     /// Whether a client has yet to merge its siblings (rule S22).
-    pub(in crate::shard::execution) fn awaits_merge(&self) -> bool {
+    pub(crate) fn awaits_merge(&self) -> bool {
         rivals_among(self.siblings(), self.shown, self.now_ms).awaits_merge
     }
 
