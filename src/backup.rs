@@ -3,8 +3,8 @@
 //! One node makes a *run*. Its threads are clients of its own cores, so a run sees what a quorum read sees, and holds
 //! one copy of each key.
 //!
-//! A standalone node takes a *cut*, and reads all keys as they were at that moment: see `cut` and `cut_reader`. A cluster
-//! reads each key as it is when its turn comes.
+//! A run takes a *cut*, and reads all keys as they were at that moment: see `cut`, `cut_reader` and the README of this
+//! directory. Without a cut it reads each key as it is when its turn comes.
 //!
 //! ```text
 //! schedule, admin ─▶ run ─▶ partition: list a majority's versions, compare with the last run's index ─▶ layer ─▶ store
@@ -31,6 +31,8 @@ pub(crate) mod run;
 pub(crate) mod schedule;
 mod scrub;
 pub(crate) mod session;
+#[cfg(feature = "testing")]
+pub(crate) mod simulated;
 pub(crate) mod target;
 
 use std::sync::Arc;

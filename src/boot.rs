@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus_cluster::control_plane::membership::Membership;
 use annulus_engine::Corruption;
@@ -30,6 +30,7 @@ use crate::env::disk::SharedInventory;
 use crate::env::driver::{Doorbells, Ended, now};
 use crate::env::resident;
 use crate::env::watchdog::Watchdog;
+use crate::limits::CUT_WITHIN;
 use crate::node::core_map::CoreMap;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::snapshot::Desk;
@@ -133,6 +134,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     }
     let security = Security::read(&config)?;
     let _lock = preflight(&config)?;
+    let locked_at = Instant::now();
     let secrets = membership::secrets(&config)?;
     original::refuse_copy(&config, secrets.as_ref())?;
     let Sockets { base, cores, peers } = bind(&config)?;
@@ -150,6 +152,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let map = membership::stored_map(&config)?;
     let is_alone = membership::is_alone(&meta, &map);
     let is_active = membership::is_active(&meta, &map);
+    let is_restarted_member = membership::knows_others(&meta, &map);
     security.check_users(&config, &meta, &meta_file, is_alone)?;
     let (node, inbox) = new_node(config, &meta, &health, &security, secrets.clone())?;
     if node.control.is_none() {
@@ -187,6 +190,10 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     // The new layout is stored, and holds all data of the old one.
     files.remove_layouts_but(meta.layout);
     remove_layouts_but(&node.config, meta.layout)?;
+    if is_restarted_member {
+        // The last process may have stored writes from after a cut, and this one would pass them on without its marker.
+        std::thread::sleep(CUT_WITHIN.saturating_sub(locked_at.elapsed()));
+    }
     let links = links.zip(peer_listener).map(|(links, listener)| links.start(&node, listener)).transpose()?;
     if is_active && !node.users.get().stored.is_incomplete {
         // The other nodes send clients to an active member as soon as they hear of it. Its remaining waits have timeouts,
@@ -301,10 +308,10 @@ fn member(
 /// Binds, and retries briefly if a process that was just killed still holds the port: the kernel closes an io_uring's
 /// sockets shortly after its process has exited.
 fn bind_patiently<T>(bind: impl Fn() -> std::io::Result<T>) -> std::io::Result<T> {
-    let deadline = std::time::Instant::now() + BIND_TIMEOUT;
+    let deadline = Instant::now() + BIND_TIMEOUT;
     loop {
         match bind() {
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && std::time::Instant::now() < deadline => {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && Instant::now() < deadline => {
                 std::thread::sleep(BIND_RETRY);
             }
             result => return result,

@@ -49,8 +49,35 @@ pub(crate) const CUT_SPLITS_TRANSACTION: Bug = Bug::new("cut-splits-transaction"
 pub(crate) const CUT_SPLITS_FLUSH: Bug = Bug::new("cut-splits-flush");
 /// A run that has lost its cut counts as consistent, although it has read its last partitions later.
 pub(crate) const LOST_CUT_COUNTS: Bug = Bug::new("lost-cut-counts");
+/// No link carries the marker of a cut, so a late view has writes whose causes an early one lacks.
+pub(crate) const LINKS_CARRY_NO_MARKERS: Bug = Bug::new("links-carry-no-markers");
+/// A connection that is made after a cut does not begin with its marker.
+pub(crate) const NEW_LINK_HAS_NO_MARKER: Bug = Bug::new("new-link-has-no-marker");
+/// A run reads a view that the leader has not confirmed, such as that of a member which has restarted since the cut.
+pub(crate) const UNCONFIRMED_VIEW_IS_READ: Bug = Bug::new("unconfirmed-view-is-read");
+/// A run reads the view of a replica that has become complete only after the cut.
+pub(crate) const CUT_TRUSTS_LATER_ROUTES: Bug = Bug::new("cut-trusts-later-routes");
+/// A cut does not wait for hints, so it misses the writes that fallbacks have acknowledged.
+pub(crate) const CUT_IGNORES_HINTS: Bug = Bug::new("cut-ignores-hints");
+/// A run reads a partition from one view instead of a majority.
+pub(crate) const ONE_VIEW_IS_ENOUGH: Bug = Bug::new("one-view-is-enough");
+/// A run takes the before-image of every intent.
+pub(crate) const CUT_ABORTS_INTENTS: Bug = Bug::new("cut-aborts-intents");
+/// A run takes the after-image of every intent.
+pub(crate) const CUT_COMMITS_INTENTS: Bug = Bug::new("cut-commits-intents");
+/// The next run does not read a key with an intent again, so it keeps the before-image of a batch that has committed.
+pub(crate) const INTENT_IS_NOT_READ_AGAIN: Bug = Bug::new("intent-is-not-read-again");
 
 const ALL: &[Bug] = &[
+    LINKS_CARRY_NO_MARKERS,
+    NEW_LINK_HAS_NO_MARKER,
+    UNCONFIRMED_VIEW_IS_READ,
+    CUT_TRUSTS_LATER_ROUTES,
+    CUT_IGNORES_HINTS,
+    ONE_VIEW_IS_ENOUGH,
+    CUT_ABORTS_INTENTS,
+    CUT_COMMITS_INTENTS,
+    INTENT_IS_NOT_READ_AGAIN,
     CUT_SPLITS_TRANSACTION,
     CUT_SPLITS_FLUSH,
     LOST_CUT_COUNTS,

@@ -42,6 +42,8 @@ pub mod shard;
 
 pub use annulus_node_meta as node_meta;
 #[cfg(feature = "testing")]
+pub use backup::simulated::{BackupConnection, SimulatedBackups, SimulatedRun};
+#[cfg(feature = "testing")]
 pub use bugs::deliberate_bug;
 
 #[doc(hidden)]

@@ -74,6 +74,9 @@ pub const REMOTE_REPLY_BYTES_MAX: usize = 16 << 20;
 pub const REMOTE_KEYS_WITHIN: Duration = Duration::from_secs(5);
 /// A member that takes longer than this and a round trip for its report counts as silent.
 pub(crate) const REPORT_WITHIN: Duration = Duration::from_millis(500);
+/// A member's view of a backup's cut counts only if the leader hears of it within this time. A member that restarts has
+/// forgotten the cut, so it opens no link for as long (rule BK3).
+pub const CUT_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of a core's surveys that wait for reports.
 pub(crate) const SURVEYS_MAX: usize = 128;
 /// The largest admission window: replicated commands that a core has in flight for its clients; further ones wait. Each

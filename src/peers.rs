@@ -18,6 +18,7 @@ pub mod core_inbox;
 pub mod dialer;
 mod handshaking;
 pub mod limits;
+mod markers;
 mod offered;
 mod outgoing;
 mod peer;
@@ -30,12 +31,15 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::random::Random;
+use annulus_engine::{CutId, Cuts};
 use annulus_net::link::{Link, LinkCounts, Standing};
 use annulus_net::ring::ConnectionId;
 
+use crate::bugs;
 use crate::peers::core_inbox::{Connected, PeerCore};
 use limits::PeersLimits;
 use peer::Peer;
@@ -64,6 +68,8 @@ struct Slot {
     link: Option<Link>,
     /// It is in `ready`.
     is_ready: bool,
+    /// The cut of the last marker that it has sent.
+    marked: Option<CutId>,
 }
 
 /// The peer links of one core.
@@ -89,6 +95,8 @@ pub struct Peers {
     ended_counts: LinkCounts,
     /// Links from before this time are renewed.
     renew_before_us: u64,
+    /// The node's cuts, for `markers`.
+    cuts: Option<Arc<Cuts>>,
 }
 
 impl Peers {
@@ -108,6 +116,7 @@ impl Peers {
             counters: PeersCounters::default(),
             ended_counts: LinkCounts::default(),
             renew_before_us: 0,
+            cuts: None,
         }
     }
 
@@ -134,7 +143,9 @@ impl Peers {
         }
         let slot = &mut self.slots[connection.index()];
         assert!(slot.is_none(), "a connection's number is given again only after it has closed");
-        *slot = Some(Box::new(Slot { facts, since_us: now_us, link: Some(link), is_ready: false }));
+        let marked =
+            if bugs::NEW_LINK_HAS_NO_MARKER.is_on() { self.cuts.as_deref().and_then(Cuts::latest) } else { None };
+        *slot = Some(Box::new(Slot { facts, since_us: now_us, link: Some(link), is_ready: false, marked }));
         self.make_ready(connection);
         if let Some(oldest) = oldest {
             self.end(oldest);
@@ -177,9 +188,11 @@ impl Peers {
             return;
         };
         let peer = facts.peer;
+        let cuts = self.cuts.as_deref();
         let mut unknown = None;
         let result = link.on_received(bytes, attended_us, &mut |number, message| match Channel::from_number(number) {
             Some(channel) => deliver(peer, channel, message),
+            None if number == markers::CHANNEL && markers::receive(cuts, message) => {}
             None => unknown = Some(number),
         });
         let bad = match (result, unknown) {
@@ -269,6 +282,9 @@ impl Peers {
         while let Some(connection) = self.ready.pop_front() {
             if let Some(slot) = &mut self.slots[connection.index()] {
                 slot.is_ready = false;
+                if slot.mark(self.cuts.as_deref().and_then(Cuts::latest)).is_err() {
+                    self.end(connection);
+                }
             }
             if let Some(buffer) = self.link_mut(connection).and_then(|link| link.take_output(attended_us)) {
                 return Some((connection, buffer));

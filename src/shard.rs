@@ -157,6 +157,7 @@ impl<D: Disk> Shard<D> {
             next_view: None,
             core,
         };
+        shard.links.peers.follow_cuts(Arc::clone(&shard.core.node.backups.cuts));
         shard.adopt_keyspaces();
         shard.follow_event_classes();
         shard.follow_flushes();

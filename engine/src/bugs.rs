@@ -11,5 +11,8 @@ pub(crate) const KEPT_SEGMENT_REUSED: Bug = Bug::new("kept-segment-reused");
 /// The view of a cut outlasts a FLUSHALL, so it lacks the keys that it had not saved.
 pub(crate) const VIEW_OUTLASTS_FLUSH: Bug = Bug::new("view-outlasts-flush");
 
+/// Tombstone GC does not wait for the view of a cut, so a stale replica's view brings a deleted value back.
+pub(crate) const GC_PASSES_VIEW: Bug = Bug::new("gc-passes-view");
+
 /// The deliberate bugs of this crate that are no variants of `Mutation`.
-pub const DELIBERATE_BUGS: &[Bug] = &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH];
+pub const DELIBERATE_BUGS: &[Bug] = &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, GC_PASSES_VIEW];

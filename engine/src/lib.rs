@@ -55,7 +55,7 @@ pub use bugs::DELIBERATE_BUGS;
 pub use compaction::TakeError;
 pub use compat::*;
 pub use config::{Config, Durability, layout_directory, log_directory};
-pub use cut::{CutId, Cuts, ViewLost};
+pub use cut::{CutId, Cuts, KeyAtCut, ViewLost};
 pub use disk::buffer::AlignedBuffer;
 pub use disk::{Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
 pub use engine::{Engine, Event, Key, keyed_hash};

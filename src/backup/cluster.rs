@@ -8,13 +8,14 @@ use annulus_object::Database;
 
 use super::BackupError;
 use crate::client::{Pipeline, Reply};
-use crate::commands::backup::NO_CUT;
 use crate::commands::backup::wire::Dump;
 use crate::node::Node;
 use crate::node::view::cluster_view::ClusterView;
 
 /// The errors that say nothing about a key.
 const TRANSIENT_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
+/// A pipeline that meets one of them is sent again after each of these pauses, in milliseconds.
+const PAUSES_MS: [u64; 3] = [10, 100, 500];
 
 pub(super) fn is_transient(error: &str) -> bool {
     TRANSIENT_ERRORS.iter().any(|word| error.starts_with(word))
@@ -22,11 +23,7 @@ pub(super) fn is_transient(error: &str) -> bool {
 
 /// The error for a replica's reply to VERSIONS or KEYS.
 pub(super) fn replica_error(reply: String) -> BackupError {
-    match reply.strip_prefix(NO_CUT) {
-        Some(why) => BackupError::Refused(why.trim_start().to_owned()),
-        None if is_transient(&reply) => BackupError::Read(reply),
-        None => BackupError::Key(reply),
-    }
+    if is_transient(&reply) { BackupError::Read(reply) } else { BackupError::Key(reply) }
 }
 
 pub(crate) trait Cluster {
@@ -41,8 +38,26 @@ pub(crate) trait Cluster {
     /// Waits until the rate allows so many more bytes.
     fn pace(&mut self, bytes: usize);
 
+    /// Closes a connection that would otherwise idle for long. The next request opens another.
+    fn disconnect(&mut self) {}
+
     /// Waits before something is tried again.
     fn pause(&mut self, time: Duration);
+}
+
+/// Repeats an exchange a few times while some reply is a transient error.
+pub(super) fn retry_transient<C: Cluster>(
+    cluster: &mut C,
+    exchange: impl Fn(&mut C) -> Result<Vec<Reply>, BackupError>,
+) -> Result<Vec<Reply>, BackupError> {
+    for pause_ms in PAUSES_MS {
+        let replies = exchange(cluster)?;
+        if !replies.iter().any(|reply| matches!(reply, Reply::Error(text) if is_transient(text))) {
+            return Ok(replies);
+        }
+        cluster.pause(Duration::from_millis(pause_ms));
+    }
+    exchange(cluster)
 }
 
 /// A majority of a partition's replicas that are complete and reachable. Further attempts choose other ones.

@@ -1,85 +1,286 @@
-//! The moment of which a run reads all keys. Only a standalone node takes one.
+//! The cut that a run reads: it takes and renews that cut, and finds the replicas whose views have each partition.
 //!
-//! The node lets its transactions end, takes the cut, and lets the next ones begin (rule TX20). Other commands never wait.
-//! Each core then keeps a view of the cut by copy-on-write: see [`annulus_engine::Cuts`].
-//!
-//! Invariant: no transaction and no FLUSHALL has taken effect on some cores before a cut, and on others after it.
+//! Invariant: each commit record is read once, before its partition is released. So all keys of a batch get the same
+//! outcome, whichever replicas they come from (rule BK6).
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
 
-use annulus_engine::{CutId, Cuts};
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::placement::route::Routes;
+use annulus_cluster::transaction::decision::{self, Outcome};
+use annulus_object::Clock;
+use annulus_object::value::transaction::{BatchId, CommitRecord, Image};
 
-use super::cluster::Cluster;
+use super::BackupError;
+use super::cluster::{self, Cluster};
 use crate::bugs;
+use crate::client::{Pipeline, Reply};
+use crate::commands::backup::wire::{self, Input, ReplicaAtCut, TakenCut, Wanted};
+use crate::commands::backup::{HASHES_MAX, NO_CUT};
+use crate::commands::read_object::{ReadObject, without_evicted};
 
-/// Transactions wait at most so long for a cut at its first attempt. Each further attempt doubles the time: it is only
-/// needed where a transaction takes about as long.
-const FIRST_DRAIN: Duration = Duration::from_millis(100);
-const ATTEMPTS_MAX: u32 = 5;
-const POLL: Duration = Duration::from_micros(200);
-/// Transactions run for so long between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The members hear this often which partitions they may forget. They drop their views after a minute without that.
+const RENEW_EVERY_MS: u64 = 250;
 
-/// A cut that the cores keep their views of, until it is dropped.
+/// A cut of which the members keep their views, until [`Cut::end`].
 pub(super) struct Cut {
-    cuts: Arc<Cuts>,
-    pub(super) id: CutId,
-    pub(super) unix_ms: u64,
+    taken: TakenCut,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// So many partitions, from the first on, are copied.
+    released: u32,
+    /// The later ones that are copied too.
+    copied: BTreeSet<u32>,
+    renewed_ms: u64,
+    /// The members whose last request has failed. They are asked last.
+    failing: BTreeSet<NodeId>,
+    commit_records: BTreeMap<u16, CommitRecord>,
+}
+
+/// One replica's state of a key or a page. Both parts are empty if it had none.
+pub(super) struct StoredObject {
+    pub(super) name: Vec<u8>,
+    pub(super) object: Vec<u8>,
+}
+
+/// A replica's reply to KEYS.
+pub(super) struct ReplicaRead {
+    pub(super) replica: ReplicaAtCut,
+    /// The first of the objects that were wanted: at least one, and fewer than all if they are large.
+    pub(super) objects: Vec<StoredObject>,
+}
+
+/// Why a replica has not answered a read of the cut.
+enum Unanswered {
+    /// It will not do so later either.
+    NoView(String),
+    Failed(BackupError),
+}
+
+impl From<Unanswered> for BackupError {
+    /// The next attempt at the partition may find other replicas.
+    fn from(unanswered: Unanswered) -> Self {
+        match unanswered {
+            Unanswered::NoView(why) => Self::Read(why),
+            Unanswered::Failed(error) => error,
+        }
+    }
 }
 
 impl Cut {
-    /// Takes a cut. The error says why there is none.
-    pub(super) fn take(cluster: &mut dyn Cluster) -> Result<Self, String> {
-        for attempt in 0..ATTEMPTS_MAX {
-            if attempt > 0 {
-                cluster.pause(RETRY_PAUSE);
-            }
-            cluster.node().transaction_gate.close(1);
-            let cut = Self::take_when_drained(cluster, FIRST_DRAIN * (1 << attempt));
-            cluster.node().transaction_gate.end_part();
-            if let Some(cut) = cut {
-                return Ok(cut);
+    /// Takes a cut. The inner error says why there is none.
+    pub(super) fn take(cluster: &mut dyn Cluster) -> Result<Result<Self, String>, BackupError> {
+        match cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT"]))?.remove(0) {
+            Reply::Error(why) => Ok(Err(why.strip_prefix(NO_CUT).unwrap_or(&why).trim_start().to_owned())),
+            reply => {
+                let taken = reply.into_bytes().and_then(|reply| TakenCut::decode(&reply));
+                let taken = taken.ok_or_else(BackupError::unexpected_reply)?;
+                let progress = Progress { renewed_ms: cluster.now_ms(), ..Progress::default() };
+                Ok(Ok(Self { taken, progress: Mutex::new(progress) }))
             }
         }
-        Err("transactions, a FLUSHALL or a snapshot did not end in time".to_owned())
     }
 
-    /// The caller has closed the gate.
-    fn take_when_drained(cluster: &mut dyn Cluster, time_max: Duration) -> Option<Self> {
-        let deadline_ms = u128::from(cluster.now_ms()) + time_max.as_millis();
-        // The count ends the wait if the clock is set back.
-        for _ in 0..time_max.as_micros() / POLL.as_micros() {
-            if cluster.node().transaction_gate.is_empty() || bugs::CUT_SPLITS_TRANSACTION.is_on() {
-                let cuts = Arc::clone(&cluster.node().backups.cuts);
-                let cut = Self { id: cuts.begin(), cuts, unix_ms: cluster.now_ms() };
-                // A FLUSHALL that has ended by now has cost a core its view, unless it came before the cut on all.
-                let has_gate_alone = cluster.node().transaction_gate.parts() == 1 || bugs::CUT_SPLITS_FLUSH.is_on();
-                // A later join costs the cores their views too.
-                let is_standalone = cluster.node().view.get().is_standalone();
-                return (has_gate_alone && is_standalone).then_some(cut);
-            }
-            if u128::from(cluster.now_ms()) >= deadline_ms {
-                break;
-            }
-            cluster.pause(POLL);
-        }
-        None
+    pub(super) fn unix_ms(&self) -> u64 {
+        self.taken.unix_ms
     }
 
-    /// Lets a core forget a partition that the run has copied.
+    /// The marker of the last FLUSHALL before it.
+    pub(super) fn flushed_to(&self) -> Clock {
+        self.taken.flushed_to
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("a panic ends the process")
+    }
+
+    /// Lets the members forget a partition that the run has copied.
     pub(super) fn release(&self, partition: u16) {
-        self.cuts.release(self.id, partition);
+        let progress = &mut *self.progress();
+        assert!(progress.commit_records.contains_key(&partition), "other partitions may need its commit record");
+        progress.copied.insert(partition.into());
+        while progress.copied.remove(&progress.released) {
+            progress.released += 1;
+        }
     }
 
-    /// Lets the cores drop their views.
-    pub(super) fn end(&self) {
-        self.cuts.end(self.id);
+    /// Lets the members drop their views.
+    pub(super) fn end(&self, cluster: &mut dyn Cluster) {
+        self.renew(cluster, u32::MAX);
     }
-}
 
-impl Drop for Cut {
-    fn drop(&mut self) {
-        self.end();
+    fn maybe_renew(&self, cluster: &mut dyn Cluster) {
+        let mut progress = self.progress();
+        if cluster.now_ms().abs_diff(progress.renewed_ms) >= RENEW_EVERY_MS {
+            progress.renewed_ms = cluster.now_ms();
+            let released = progress.released;
+            drop(progress);
+            self.renew(cluster, released);
+        }
+    }
+
+    fn renew(&self, cluster: &mut dyn Cluster, released: u32) {
+        let (id, released) = (self.taken.id.to_string(), released.to_string());
+        // Without it the views only stay for a minute.
+        let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), released.as_bytes()]));
+    }
+
+    /// Sends VERSIONS or KEYS to a replica's view.
+    fn ask(
+        &self,
+        cluster: &mut dyn Cluster,
+        subcommand: &[u8],
+        (node, partition): (NodeId, u16),
+        argument: &[u8],
+    ) -> Result<Vec<u8>, Unanswered> {
+        self.maybe_renew(cluster);
+        let (number, partition, id) = (node.raw().to_string(), partition.to_string(), self.taken.id.to_string());
+        let command = [b"DYN.BACKUP", subcommand, number.as_bytes(), partition.as_bytes(), argument, id.as_bytes()];
+        match cluster.ask(&Pipeline::of(&command)).map_err(Unanswered::Failed)?.remove(0) {
+            Reply::Error(ref why) if let Some(why) = why.strip_prefix(NO_CUT) => {
+                self.progress().failing.insert(node);
+                Err(Unanswered::NoView(format!("on node {node},{why}")))
+            }
+            Reply::Error(why) => {
+                if cluster::is_transient(&why) {
+                    self.progress().failing.insert(node);
+                }
+                Err(Unanswered::Failed(cluster::replica_error(why)))
+            }
+            reply => {
+                self.progress().failing.remove(&node);
+                reply.into_bytes().ok_or_else(|| Unanswered::Failed(BackupError::unexpected_reply()))
+            }
+        }
+    }
+
+    /// One step of the versions that a replica had.
+    pub(super) fn versions(
+        &self,
+        cluster: &mut dyn Cluster,
+        replica: (NodeId, u16),
+        cursor: &[u8],
+    ) -> Result<Vec<u8>, BackupError> {
+        Ok(self.ask(cluster, b"VERSIONS", replica, cursor)?)
+    }
+
+    /// The objects that a replica had.
+    pub(super) fn read(
+        &self,
+        cluster: &mut dyn Cluster,
+        replica: (NodeId, u16),
+        wanted: &[Wanted],
+    ) -> Result<ReplicaRead, BackupError> {
+        Ok(self.try_read(cluster, replica, wanted)?)
+    }
+
+    fn try_read(
+        &self,
+        cluster: &mut dyn Cluster,
+        replica: (NodeId, u16),
+        wanted: &[Wanted],
+    ) -> Result<ReplicaRead, Unanswered> {
+        let wanted = &wanted[..wanted.len().min(HASHES_MAX)];
+        let reply = self.ask(cluster, b"KEYS", replica, &wire::encode_wanted(wanted))?;
+        let mut input = Input::new(&reply);
+        let replica = ReplicaAtCut::take(&mut input);
+        let objects = input.all(|it| Some(StoredObject { name: it.bytes()?.to_vec(), object: it.bytes()?.to_vec() }));
+        match (replica, objects) {
+            (Some(replica), Some(objects)) if (1..=wanted.len()).contains(&objects.len()) => {
+                Ok(ReplicaRead { replica, objects })
+            }
+            _ => Err(Unanswered::Failed(BackupError::unexpected_reply())),
+        }
+    }
+
+    /// The replicas that may have a view of a partition, in the order in which an attempt asks them.
+    fn candidates(&self, cluster: &dyn Cluster, partition: u16, attempt: usize) -> Vec<NodeId> {
+        let view = cluster.node().view.get();
+        let mut nodes = if view.is_standalone() { vec![view.own] } else { view.routes.owners(partition).to_vec() };
+        nodes.retain(|node| self.taken.members.contains(node));
+        nodes.sort_by_key(|node| (*node != view.own, view.routes.is_demoted(*node)));
+        let turns = attempt % nodes.len().max(1);
+        nodes.rotate_left(turns);
+        let progress = self.progress();
+        nodes.sort_by_key(|node| (*node != view.own && !view.routes.is_up(*node), progress.failing.contains(node)));
+        nodes
+    }
+
+    /// Finds a majority of a partition's replicas that had the same routes at the cut (rule BK4), and reads its commit record
+    /// from them. [`BackupError::Refused`] means that the cut is lost.
+    pub(super) fn majority(
+        &self,
+        cluster: &mut dyn Cluster,
+        partition: u16,
+        attempt: usize,
+    ) -> Result<Vec<NodeId>, BackupError> {
+        let mut by_routes = BTreeMap::<_, Vec<(NodeId, ReplicaRead)>>::new();
+        let mut why_lost = format!("too few replicas of partition {partition} have taken the cut with the same routes");
+        let mut failure = None;
+        for node in self.candidates(cluster, partition, attempt) {
+            match self.try_read(cluster, (node, partition), &[Wanted::CommitRecord]) {
+                Ok(read) if read.replica.flushed_to != self.flushed_to() => {
+                    "a FLUSHALL has run".clone_into(&mut why_lost)
+                }
+                Ok(read) => {
+                    let needed = if bugs::ONE_VIEW_IS_ENOUGH.is_on() { 1 } else { read.replica.replicas / 2 + 1 };
+                    let agreeing = by_routes.entry(read.replica.routes).or_default();
+                    agreeing.push((node, read));
+                    if agreeing.len() >= needed {
+                        let record = self.commit_record_in(agreeing.iter().map(|(_, read)| read), cluster.now_ms())?;
+                        self.progress().commit_records.entry(partition).or_insert(record);
+                        return Ok(agreeing.iter().map(|(node, _)| *node).collect());
+                    }
+                }
+                Err(Unanswered::NoView(why)) => why_lost = why,
+                Err(Unanswered::Failed(error)) => failure = Some(error),
+            }
+        }
+        Err(match failure {
+            // The fault is not that of the key whose intent has led here.
+            Some(BackupError::Key(why)) => {
+                BackupError::Read(format!("the commit record of partition {partition}: {why}"))
+            }
+            Some(error) => error,
+            None => BackupError::Refused(why_lost),
+        })
+    }
+
+    /// Merges the replicas' commit records, as the prepare phase of a round would.
+    fn commit_record_in<'a>(
+        &self,
+        reads: impl Iterator<Item = &'a ReplicaRead> + Clone,
+        now_ms: u64,
+    ) -> Result<CommitRecord, BackupError> {
+        let objects: Vec<&[u8]> = reads.clone().map(|read| &read.objects[0].object[..]).collect();
+        let merged = annulus_cluster::merge_replicas(&objects).ok_or_else(BackupError::unexpected_reply)?;
+        let horizon = reads.map(|read| read.replica.evicted_to).fold(self.flushed_to(), Clock::max);
+        let merged = without_evicted(&merged, horizon);
+        let stored = ReadObject::new(&merged, now_ms).shown().and_then(|shown| shown.value);
+        let stored = stored.map(|stored| CommitRecord::decode(stored).ok_or_else(BackupError::unexpected_reply));
+        let mut record = decision::open(stored.transpose()?, horizon);
+        record.entries.values_mut().for_each(|names| *names = Vec::new());
+        Ok(record)
+    }
+
+    /// The image that a batch's intents stand for: the one that a recovery from the cut would choose.
+    pub(super) fn image_of(&self, cluster: &mut dyn Cluster, batch: BatchId) -> Result<Image, BackupError> {
+        if bugs::CUT_ABORTS_INTENTS.is_on() {
+            return Ok(Image::Before);
+        } else if bugs::CUT_COMMITS_INTENTS.is_on() {
+            return Ok(Image::After);
+        }
+        let partition = batch.partition();
+        if !self.progress().commit_records.contains_key(&partition) {
+            self.majority(cluster, partition, 0)?;
+        }
+        let mut progress = self.progress();
+        let record = progress.commit_records.get_mut(&partition).expect("a majority has returned it");
+        let (Outcome::Decided(image) | Outcome::Unlisted(image)) = decision::resolve(record, batch);
+        Ok(image)
     }
 }

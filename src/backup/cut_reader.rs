@@ -1,90 +1,114 @@
-//! Reads keys as they were at a cut. The cores return stored records, which this thread decodes.
+//! Reads a partition's keys as they were at a cut. The replicas return their objects, which this thread merges and decodes.
 //!
-//! A cut is a state that a power failure could have left. So a large collection is read as after a recovery: its root's
-//! redo log is applied to the pages of the same cut.
+//! A cut is a state that a power failure of all members could have left, so it is read as after a recovery. An intent takes
+//! the outcome in its commit record, and a large collection's redo log is applied to the pages of the same cut.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_engine::{CutId, RecordRef};
+use annulus_cluster::placement::route::Routes;
 use annulus_object::value::field_expiry::key_expiry_ms;
+use annulus_object::value::transaction::Intent;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, Tree, TreeVersion};
-use annulus_object::value::{self, TypedValue};
+use annulus_object::{Clock, ObjectView, lww};
 
 use super::BackupError;
 use super::cluster::{self, Cluster};
 use super::collection::{self, CopiedKey, PageReader};
-use super::layer::{EntryId, KeyContent, LayerWriter};
-use crate::client::{Pipeline, Reply};
-use crate::commands::backup::wire::{self, Dump, Input, Sibling, Wanted};
-use crate::commands::backup::{self, HASHES_MAX, PageDump};
+use super::cut::{Cut, StoredObject};
+use super::layer::{EntryId, KeyContent, LayerWriter, UNCERTAIN};
+use super::partition::READ_BYTES_MIN;
+use crate::bugs;
+use crate::commands::backup::wire::{Dump, Sibling, Wanted};
+use crate::commands::backup::{self, PageDump};
 use crate::commands::call::Stop;
-use crate::commands::draft::rivals_among;
+use crate::commands::draft::Source;
+use crate::commands::read_object::{Folded, ReadObject, without_removed};
 
 /// Between two steps, a tree with so many bytes of pages unloads them.
 const LOADED_BYTES_MAX: usize = 8 << 20;
 /// Only writes use a tree's page size.
 const ANY_PAGE_BYTES: usize = 1024;
 
-/// One replica of a partition, as of a cut.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct CutReader {
-    pub(super) cut: CutId,
-    pub(super) node: NodeId,
+/// A majority of a partition's replicas, as of a cut.
+#[derive(Clone, Copy)]
+pub(super) struct CutReader<'a> {
+    pub(super) cut: &'a Cut,
     pub(super) partition: u16,
+    pub(super) replicas: &'a [NodeId],
+}
+
+/// The replicas' merged state of a key.
+pub(super) struct MergedKey {
+    /// Its stored name; empty if no replica has it.
+    name: Vec<u8>,
+    object: Vec<u8>,
+    evicted_to: Clock,
 }
 
 /// A key that had a value at the cut.
-enum StoredKey {
+enum StoredKey<'a> {
     /// Strings, or a small collection.
     Small(Vec<Sibling>),
-    Large(Box<StoredTree>),
+    Large(Box<StoredTree<'a>>),
 }
 
 /// A large collection, with the pages that were read last.
-struct StoredTree {
-    reader: CutReader,
+struct StoredTree<'a> {
+    reader: CutReader<'a>,
     name: Vec<u8>,
     tree: Tree,
     expires_at_ms: u64,
 }
 
-/// Checks a record that [`CutReader::records`] has returned. An empty one stands for none.
-fn parse_record(bytes: &[u8]) -> Result<Option<RecordRef<'_>>, BackupError> {
-    if bytes.is_empty() {
-        return Ok(None);
+impl MergedKey {
+    /// Whether the key may get another value without getting another version (rule BK7).
+    pub(super) fn has_intent(&self) -> bool {
+        Intent::is_in(&self.object) && !bugs::INTENT_IS_NOT_READ_AGAIN.is_on()
     }
-    RecordRef::check(bytes).map(Some).map_err(|_| BackupError::unexpected_reply())
 }
 
-impl CutReader {
-    /// The records of the first of some keys or pages: of at least one, and of fewer than all if they are large.
-    pub(super) fn records(self, cluster: &mut dyn Cluster, wanted: &[Wanted]) -> Result<Vec<Vec<u8>>, BackupError> {
-        let wanted = &wanted[..wanted.len().min(HASHES_MAX)];
-        let node = self.node.raw().to_string();
-        let partition = self.partition.to_string();
-        let items = wire::encode_wanted(wanted);
-        let cut = self.cut.to_string();
-        let command = [b"DYN.BACKUP", &b"KEYS"[..], node.as_bytes(), partition.as_bytes(), &items, cut.as_bytes()];
-        let reply = match cluster.ask(&Pipeline::of(&command))?.remove(0) {
-            Reply::Error(why) => return Err(cluster::replica_error(why)),
-            reply => reply.into_bytes().ok_or_else(BackupError::unexpected_reply)?,
+impl<'a> CutReader<'a> {
+    /// Reads the first of some keys: at least one, and fewer than all if they are large. One replica is enough for keys of
+    /// which all have listed the same versions.
+    pub(super) fn read_keys(
+        self,
+        cluster: &mut dyn Cluster,
+        keys: &[(EntryId, u64)],
+    ) -> Result<Vec<MergedKey>, BackupError> {
+        let is_disputed = keys.iter().any(|(_, fingerprint)| *fingerprint == UNCERTAIN);
+        let mut wanted: Vec<Wanted> = keys.iter().map(|(id, _)| Wanted::Key(id.hash())).collect();
+        let mut reads = Vec::new();
+        for node in if is_disputed { self.replicas } else { &self.replicas[..1] } {
+            let read = self.cut.read(cluster, (*node, self.partition), &wanted)?;
+            cluster.pace(read.objects.iter().map(|stored| stored.object.len().max(READ_BYTES_MIN)).sum());
+            wanted.truncate(read.objects.len());
+            reads.push(read);
+        }
+        let evicted_to = reads.iter().map(|read| read.replica.evicted_to).fold(Clock::ZERO, Clock::max);
+        let merge = |position: usize| {
+            let copies = reads.iter().map(|read| &read.objects[position]);
+            let objects: Vec<&[u8]> = copies.clone().map(|copy| &copy.object[..]).collect();
+            let object = annulus_cluster::merge_replicas(&objects).ok_or_else(BackupError::unexpected_reply)?;
+            let name = copies.map(|copy| &copy.name).find(|name| !name.is_empty()).cloned().unwrap_or_default();
+            Ok(MergedKey { name, object, evicted_to })
         };
-        let records = Input::new(&reply).all(|input| input.bytes().map(<[u8]>::to_vec));
-        records.filter(|records| (1..=wanted.len()).contains(&records.len())).ok_or_else(BackupError::unexpected_reply)
+        (0..wanted.len()).map(merge).collect()
     }
 
-    /// Writes a key with its fingerprint into a layer, given its record. Returns whether it exists.
+    /// Writes a key with its fingerprint into a layer. Returns whether it exists.
     pub(super) fn write_key(
         self,
         cluster: &mut dyn Cluster,
         (id, fingerprint): (EntryId, u64),
-        record: &[u8],
+        merged: &MergedKey,
         writer: &mut LayerWriter<'_>,
     ) -> Result<bool, BackupError> {
-        let record = parse_record(record)?;
-        let key = CopiedKey { id, fingerprint, name: record.as_ref().map_or(&[], RecordRef::key) };
-        match record.map(|record| self.decode(&record, cluster.now_ms())).transpose()?.flatten() {
+        let fingerprint = if merged.has_intent() { UNCERTAIN } else { fingerprint };
+        let key = CopiedKey { id, fingerprint, name: &merged.name };
+        let resolved = self.resolve(cluster, merged)?;
+        match self.decode(&merged.name, &resolved, cluster.now_ms())? {
             Some(StoredKey::Small(siblings)) => {
                 key.write(&KeyContent::Siblings(siblings), &BTreeSet::new(), writer).map(|()| true)
             }
@@ -99,25 +123,44 @@ impl CutReader {
         }
     }
 
-    /// The value of a key's record, unless it has expired by now.
-    fn decode(self, record: &RecordRef<'_>, now_ms: u64) -> Result<Option<StoredKey>, BackupError> {
-        let is_unresolved = |stored: &[u8]| value::is_deferred(stored) || value::is_intent(stored);
-        if record.siblings().filter_map(|sibling| sibling.value).any(is_unresolved) {
-            // A read of the live key resolves it, so the run after this one is consistent.
-            return Err(BackupError::Refused("a key has an unresolved write from the node's time in a cluster".into()));
+    /// The object that a command would get: without an intent, and without the values that were removed or have lost.
+    fn resolve(self, cluster: &mut dyn Cluster, key: &MergedKey) -> Result<Vec<u8>, BackupError> {
+        let mut object = Cow::Borrowed(&key.object[..]);
+        if let Some((dot, intent)) = Intent::find(&key.object) {
+            if u32::from(intent.batch().partition()) >= cluster.node().map.partitions() {
+                return Err(cluster::key_error(&key.name, "its intent names no partition"));
+            }
+            object = intent.resolve(&key.object, dot, self.cut.image_of(cluster, intent.batch())?).into();
         }
-        let Some(shown) = record.shown(now_ms) else { return Ok(None) };
-        let Some(stored) = shown.value.filter(|stored| !value::is_hidden(stored)) else { return Ok(None) };
+        let object = without_removed(&object, key.evicted_to, self.cut.flushed_to());
+        let has_siblings = !object.is_empty() && ObjectView::checked_before(&object).only_sibling().is_none();
+        if has_siblings && cluster.node().view.get().routes.keyspaces().policy(&key.name).is_lww() {
+            return Ok(lww::without_losers(object).into_owned());
+        }
+        Ok(object.into_owned())
+    }
+
+    /// The value of a resolved object, unless it has expired by now.
+    fn decode(self, name: &[u8], object: &[u8], now_ms: u64) -> Result<Option<StoredKey<'a>>, BackupError> {
+        let object = ReadObject::new(object, now_ms);
+        let folded = Folded::of(&object, now_ms);
+        let mut object = object.with(folded.as_ref());
+        if object.needs_fold() {
+            // A read of the live key folds them, so the next cut can be read.
+            return Err(BackupError::Refused("a large collection has deferred writes".to_owned()));
+        }
+        let Some((shown, stored)) = object.visible().and_then(|shown| Some((shown, shown.value?))) else {
+            return Ok(None);
+        };
         let expires_at_ms = key_expiry_ms(stored, shown.expires_at_ms);
-        let name = record.key();
-        if let TypedValue::Paged(_) = TypedValue::of(stored) {
+        if object.is_paged() {
             let tree = Tree::open(stored, |of_type| PageSizes::of(of_type, ANY_PAGE_BYTES))
                 .map_err(|error| cluster::key_error(name, &format!("its root is malformed: {error}")))?;
             let tree = StoredTree { reader: self, name: name.to_vec(), tree, expires_at_ms };
             return Ok(Some(StoredKey::Large(Box::new(tree))));
         }
-        let rivals = rivals_among(record.siblings(), Some(shown), now_ms);
-        match backup::sibling_of(stored, expires_at_ms).and_then(|shown| backup::with_rivals(shown, &rivals)) {
+        match backup::sibling_of(stored, expires_at_ms).and_then(|shown| backup::with_rivals(shown, &object.rivals()?))
+        {
             Ok(siblings) => Ok(Some(StoredKey::Small(siblings))),
             Err(Stop::Error(why)) => Err(cluster::key_error(name, &why)),
             Err(_) => unreachable!("a small value needs no further record"),
@@ -125,7 +168,7 @@ impl CutReader {
     }
 }
 
-impl StoredTree {
+impl StoredTree<'_> {
     /// The dump of its top node.
     fn top(&mut self, cluster: &mut dyn Cluster) -> Result<Dump, BackupError> {
         self.load(cluster, &self.tree.missing_segments())?;
@@ -144,29 +187,43 @@ impl StoredTree {
         }
     }
 
-    /// Supplies pages from the redo log, or else from the cut.
+    /// Supplies pages from the redo log, or else from the first replica whose copy fits the root.
     fn load(&mut self, cluster: &mut dyn Cluster, pages: &[PageId]) -> Result<(), BackupError> {
-        let stored: Vec<PageId> = pages.iter().copied().filter(|page| self.tree.supply(*page, None).is_err()).collect();
-        let wanted: Vec<Wanted> = stored.iter().map(|page| Wanted::Page(self.tree.id(), page.number)).collect();
-        let mut loaded = 0;
-        while loaded < stored.len() {
-            let records = self.reader.records(cluster, &wanted[loaded..]).map_err(|error| match error {
+        let mut lacking: Vec<PageId> =
+            pages.iter().copied().filter(|it| self.tree.supply(*it, None).is_err()).collect();
+        for node in self.reader.replicas {
+            lacking = self.load_from(cluster, *node, &lacking).map_err(|error| match error {
                 BackupError::Key(why) => cluster::key_error(&self.name, &why),
                 other => other,
             })?;
-            for (bytes, page) in records.iter().zip(&stored[loaded..]) {
-                let mut copies = parse_record(bytes)?.into_iter().flat_map(|record| record.siblings());
+        }
+        if lacking.is_empty() { Ok(()) } else { Err(cluster::key_error(&self.name, "the collection has lost pages")) }
+    }
+
+    /// Returns the pages that this replica could not supply.
+    fn load_from(
+        &mut self,
+        cluster: &mut dyn Cluster,
+        node: NodeId,
+        mut pages: &[PageId],
+    ) -> Result<Vec<PageId>, BackupError> {
+        let mut lacking = Vec::new();
+        while !pages.is_empty() {
+            let wanted: Vec<Wanted> = pages.iter().map(|page| Wanted::Page(self.tree.id(), page.number)).collect();
+            let read = self.reader.cut.read(cluster, (node, self.reader.partition), &wanted)?;
+            for (StoredObject { object, .. }, page) in read.objects.iter().zip(pages) {
+                let mut copies = ObjectView::check(object).into_iter().flat_map(ObjectView::siblings);
                 if !copies.any(|copy| copy.value.is_some() && self.tree.supply(*page, copy.value).is_ok()) {
-                    return Err(cluster::key_error(&self.name, "the collection has lost pages"));
+                    lacking.push(*page);
                 }
             }
-            loaded += records.len();
+            pages = &pages[read.objects.len()..];
         }
-        Ok(())
+        Ok(lacking)
     }
 }
 
-impl PageReader for StoredTree {
+impl PageReader for StoredTree<'_> {
     fn read(
         &mut self,
         cluster: &mut dyn Cluster,

@@ -10,19 +10,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_engine::CutId;
 
 use super::BackupError;
 use super::cluster::{self, Cluster, KeyReads};
 use super::collection::{self, CopiedKey, LiveKey};
 use super::contents::Damage;
+use super::cut::Cut;
 use super::cut_reader::CutReader;
 use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
 use super::manifest::{PartitionBackup, UnreadableKeys};
 use super::run::RunMode;
 use super::store::Store;
 use crate::client::{Pipeline, Reply};
-use crate::commands::backup::wire::{self, Input, Wanted};
+use crate::commands::backup::wire::{self, Input};
 
 /// A partition is tried this often. That outlasts the failure detector, and a handoff.
 pub(super) const ATTEMPTS_MAX: usize = 15;
@@ -52,10 +52,12 @@ pub(super) struct PartitionCopy<'a> {
     partition: u16,
     replicas: Vec<NodeId>,
     /// Without one it reads each key as it is now.
-    cut: Option<CutId>,
+    cut: Option<&'a Cut>,
     attempt: usize,
     /// The listed keys that the backup does not have.
     absent: usize,
+    /// It has read a key that the next run must read again, even if the versions stay the same.
+    has_intent: bool,
     /// The keys whose record some replica could not read, with its error.
     damaged: BTreeMap<EntryId, String>,
     skipped: BTreeSet<EntryId>,
@@ -97,9 +99,12 @@ impl<'a> PartitionCopy<'a> {
         cluster: &'a mut dyn Cluster,
         partition: u16,
         attempt: usize,
-        cut: Option<CutId>,
+        cut: Option<&'a Cut>,
     ) -> Result<Self, BackupError> {
-        let replicas = cluster::majority(&cluster.node().view.get(), partition, attempt)?;
+        let replicas = match cut {
+            Some(cut) => cut.majority(cluster, partition, attempt)?,
+            None => cluster::majority(&cluster.node().view.get(), partition, attempt)?,
+        };
         Ok(Self {
             cluster,
             partition,
@@ -107,6 +112,7 @@ impl<'a> PartitionCopy<'a> {
             cut,
             attempt,
             absent: 0,
+            has_intent: false,
             damaged: BTreeMap::new(),
             skipped: BTreeSet::new(),
             unreadable: UnreadableKeys::default(),
@@ -146,31 +152,9 @@ impl<'a> PartitionCopy<'a> {
         for gone in below.0.keys().filter(|id| id.is_key() && !listed.contains_key(id)) {
             writer.retain(*gone, |_| false);
         }
-        // A stale replica may drop a key that the others have, so the next one is asked for its name.
-        let mut unnamed = Vec::new();
-        for holder in 0..self.replicas.len() {
-            let is_due = |(id, key): &(&EntryId, &Listed)| {
-                usize::from(key.holder) == holder && !writer.has(**id, key.fingerprint)
-            };
-            let changed = listed.iter().filter(is_due).map(|(id, key)| (*id, key.fingerprint));
-            let changed: Vec<_> = changed.chain(unnamed.drain(..)).collect();
-            for keys in changed.chunks(BATCH_KEYS) {
-                let node = self.replicas[holder];
-                match self.cut {
-                    Some(cut) => {
-                        self.copy_from_cut(CutReader { cut, node, partition: self.partition }, keys, &mut writer)?
-                    }
-                    None => self.copy(node, keys, &mut writer, &mut unnamed)?,
-                }
-            }
-        }
-        for (id, _) in unnamed {
-            if let Some(why) = self.damaged.remove(&id) {
-                self.skip(id, BackupError::Key(format!("a key of partition {}: {why}", self.partition)), &mut writer)?;
-            } else {
-                writer.retain(id, |_| false);
-                self.absent += 1;
-            }
+        match self.cut {
+            Some(cut) => self.copy_all_from_cut(cut, &listed, &mut writer)?,
+            None => self.copy_all_live(&listed, &mut writer)?,
         }
         if !self.skipped.is_empty() && kept < last.layers.len() {
             self.carry_skipped(store, last, &mut writer)?;
@@ -178,7 +162,8 @@ impl<'a> PartitionCopy<'a> {
         self.absent += self.skipped.iter().filter(|key| !writer.contains(**key)).count();
         let mut layers = last.layers[..kept].to_vec();
         layers.extend(writer.finish()?.map(|bytes| (layer.run, bytes)));
-        let digest = if is_certain && self.absent == 0 && self.unreadable.is_empty() { digest } else { 0 };
+        let is_settled = is_certain && !self.has_intent && self.absent == 0 && self.unreadable.is_empty();
+        let digest = if is_settled { digest } else { 0 };
         Ok(PartitionBackup { keys: (listed.len() - self.absent) as u64, digest, layers, unreadable: self.unreadable })
     }
 
@@ -226,11 +211,14 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
+    /// The same for a key whose record, and so whose name, cannot be read.
+    fn skip_unnamed(&mut self, key: EntryId, why: &str, writer: &mut LayerWriter<'_>) -> Result<(), BackupError> {
+        self.skip(key, BackupError::Key(format!("a key of partition {}: {why}", self.partition)), writer)
+    }
+
     fn ask_replica(&mut self, subcommand: &[u8], replica: NodeId, argument: &[u8]) -> Result<Vec<u8>, BackupError> {
         let (node, partition) = (replica.raw().to_string(), self.partition.to_string());
-        let cut = self.cut.map(|cut| cut.to_string());
-        let mut command = vec![b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument];
-        command.extend(cut.as_ref().map(String::as_bytes));
+        let command = [b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument];
         match self.cluster.ask(&Pipeline::of(&command))?.remove(0) {
             Reply::Error(why) => Err(cluster::replica_error(why)),
             reply => reply.into_bytes().ok_or_else(BackupError::unexpected_reply),
@@ -242,7 +230,11 @@ impl<'a> PartitionCopy<'a> {
         for (holder, replica) in (0..).zip(self.replicas.clone()) {
             let mut cursor = Some(0u64);
             while let Some(from) = cursor {
-                let reply = self.ask_replica(b"VERSIONS", replica, from.to_string().as_bytes())?;
+                let position = from.to_string();
+                let reply = match self.cut {
+                    Some(cut) => cut.versions(self.cluster, (replica, self.partition), position.as_bytes())?,
+                    None => self.ask_replica(b"VERSIONS", replica, position.as_bytes())?,
+                };
                 let mut input = Input::new(&reply);
                 let next = input.number().filter(|next| *next == 0 || *next > from);
                 let step = next.zip(input.all(|input| input.hash().zip(input.fingerprint())));
@@ -258,6 +250,35 @@ impl<'a> PartitionCopy<'a> {
         let differing = listed.values_mut().filter(|key| usize::from(key.holders) != self.replicas.len());
         differing.for_each(|key| key.fingerprint = UNCERTAIN);
         Ok(listed)
+    }
+
+    /// Reads and writes the changed keys as they are now.
+    fn copy_all_live(
+        &mut self,
+        listed: &BTreeMap<EntryId, Listed>,
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<(), BackupError> {
+        // A stale replica may drop a key that the others have, so the next one is asked for its name.
+        let mut unnamed = Vec::new();
+        for holder in 0..self.replicas.len() {
+            let is_due = |(id, key): &(&EntryId, &Listed)| {
+                usize::from(key.holder) == holder && !writer.has(**id, key.fingerprint)
+            };
+            let changed = listed.iter().filter(is_due).map(|(id, key)| (*id, key.fingerprint));
+            let changed: Vec<_> = changed.chain(unnamed.drain(..)).collect();
+            for keys in changed.chunks(BATCH_KEYS) {
+                self.copy(self.replicas[holder], keys, writer, &mut unnamed)?;
+            }
+        }
+        for (id, _) in unnamed {
+            if let Some(why) = self.damaged.remove(&id) {
+                self.skip_unnamed(id, &why, writer)?;
+            } else {
+                writer.retain(id, |_| false);
+                self.absent += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Reads and writes the keys that a replica can name.
@@ -316,37 +337,46 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Reads and writes keys as they were at the cut.
+    /// Reads and writes the changed keys as they were at the cut.
+    fn copy_all_from_cut(
+        &mut self,
+        cut: &Cut,
+        listed: &BTreeMap<EntryId, Listed>,
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<(), BackupError> {
+        let replicas = self.replicas.clone();
+        let reader = CutReader { cut, partition: self.partition, replicas: &replicas };
+        let keys = listed.iter().map(|(id, key)| (*id, key.fingerprint));
+        let changed = keys.filter(|(id, fingerprint)| !writer.has(*id, *fingerprint));
+        // Only the disputed keys are read from all replicas.
+        let (disputed, agreed): (Vec<_>, Vec<_>) = changed.partition(|(_, fingerprint)| *fingerprint == UNCERTAIN);
+        let mut batches = agreed.chunks(BATCH_KEYS).chain(disputed.chunks(BATCH_KEYS));
+        batches.try_for_each(|keys| self.copy_from_cut(reader, keys, writer))
+    }
+
     fn copy_from_cut(
         &mut self,
-        reader: CutReader,
+        reader: CutReader<'_>,
         mut keys: &[(EntryId, u64)],
         writer: &mut LayerWriter<'_>,
     ) -> Result<(), BackupError> {
         while !keys.is_empty() {
-            let wanted: Vec<Wanted> = keys.iter().map(|(id, _)| Wanted::Key(id.hash())).collect();
-            let records = match (reader.records(self.cluster, &wanted), keys) {
-                (Err(BackupError::Key(why)), [(id, _)]) => {
-                    return self.skip(
-                        *id,
-                        BackupError::Key(format!("a key of partition {}: {why}", self.partition)),
-                        writer,
-                    );
-                }
+            let merged = match (reader.read_keys(self.cluster, keys), keys) {
+                (Err(BackupError::Key(why)), [(id, _)]) => return self.skip_unnamed(*id, &why, writer),
                 // The error does not say which record is damaged.
                 (Err(BackupError::Key(_)), _) => {
                     return keys.chunks(1).try_for_each(|key| self.copy_from_cut(reader, key, writer));
                 }
-                (records, _) => records?,
+                (merged, _) => merged?,
             };
-            self.cluster.pace(records.iter().map(|record| record.len().max(READ_BYTES_MIN)).sum());
-            for (&(id, fingerprint), record) in keys.iter().zip(&records) {
-                match reader.write_key(self.cluster, (id, fingerprint), record, writer) {
+            for (&(id, fingerprint), key) in keys.iter().zip(&merged) {
+                self.has_intent |= key.has_intent();
+                match reader.write_key(self.cluster, (id, fingerprint), key, writer) {
                     Ok(exists) => self.absent += usize::from(!exists),
                     Err(error) => self.skip(id, error, writer)?,
                 }
             }
-            keys = &keys[records.len()..];
+            keys = &keys[merged.len()..];
         }
         Ok(())
     }

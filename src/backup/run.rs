@@ -4,7 +4,7 @@
 //! from which the next run resumes after a failure. A checkpoint exists from the start, so that the layers of an unfinished
 //! run differ from those of a run whose manifest is lost.
 //!
-//! A standalone node reads all partitions at one cut. If it loses the cut, it copies the remaining partitions as they are.
+//! A run reads all partitions at one cut. If it loses the cut, it copies the remaining partitions as they are.
 //! Then it makes another *pass* with a new cut, which compares every partition again, and uploads only the changes.
 //!
 //! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
@@ -13,6 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::placement::route::Routes;
 
 use super::BackupError;
 use super::cluster::Cluster;
@@ -28,6 +31,8 @@ use crate::config::backup::RUN_TIME_MAX;
 const CHECKPOINT_EVERY_MS: u64 = 10_000;
 /// A run that has lost so many cuts is stored as not consistent.
 const PASSES_MAX: usize = 3;
+/// The cut counts as lost after so many attempts at a partition, because too few of its views answer.
+const CUT_ATTEMPTS_MAX: usize = 5;
 /// The time between two attempts at a partition.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -57,22 +62,23 @@ pub(crate) struct Run<'a> {
 pub(crate) struct Pass {
     number: usize,
     cut: Option<Cut>,
-    /// Why the pass has lost its cut, or got none on a standalone node.
+    /// Why the pass has lost its cut, or got none.
     loss: OnceLock<String>,
     /// The first partition that no worker has taken.
     next: AtomicUsize,
 }
 
 impl Pass {
-    fn begin(cluster: &mut dyn Cluster, number: usize) -> Self {
+    fn begin(cluster: &mut dyn Cluster, number: usize) -> Result<Self, BackupError> {
         let mut pass = Self { number, cut: None, loss: OnceLock::new(), next: AtomicUsize::new(0) };
-        if cluster.node().view.get().is_standalone() {
-            match Cut::take(cluster) {
+        let view = cluster.node().view.get();
+        if view.is_standalone() || view.routes.supports(Feature::Cuts) {
+            match Cut::take(cluster)? {
                 Ok(cut) => pass.cut = Some(cut),
-                Err(why) => pass.lose_cut(why),
+                Err(why) => pass.lose_cut(cluster, why),
             }
         }
-        pass
+        Ok(pass)
     }
 
     /// Its cut, unless that is lost.
@@ -81,12 +87,18 @@ impl Pass {
     }
 
     /// The first cause counts. The other workers then find the cut ended.
-    fn lose_cut(&self, why: String) {
+    fn lose_cut(&self, cluster: &mut dyn Cluster, why: String) {
         self.loss.get_or_init(|| {
             tracing::warn!(why, "a backup has lost its cut");
             why
         });
-        self.cut.iter().for_each(Cut::end);
+        self.end_cut(cluster);
+    }
+
+    fn end_cut(&self, cluster: &mut dyn Cluster) {
+        if let Some(cut) = &self.cut {
+            cut.end(cluster);
+        }
     }
 }
 
@@ -95,7 +107,7 @@ impl Pass {
 pub(crate) enum Consistency {
     /// They are, and this is its time in Unix milliseconds.
     OneCut(u64),
-    /// They are not, because a cluster takes no cut.
+    /// They are not, because the cluster has not finished its upgrade to a version that takes cuts.
     KeyByKey,
     /// They are not, for this cause.
     CutsLost(String),
@@ -204,14 +216,16 @@ impl<'a> Run<'a> {
     ) -> Result<Consistency, BackupError> {
         let mut number = 0;
         loop {
-            let pass = Pass::begin(cluster, number);
-            work(&pass, cluster)?;
+            let pass = Pass::begin(cluster, number)?;
+            let worked = work(&pass, cluster);
+            pass.end_cut(cluster);
+            worked?;
             number += 1;
             match (pass.loss.get(), &pass.cut) {
-                (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(Consistency::OneCut(cut.unix_ms)),
+                (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(Consistency::OneCut(cut.unix_ms())),
                 (Some(_), _) if number < PASSES_MAX => {}
                 (Some(why), _) => return Ok(Consistency::CutsLost(why.clone())),
-                (None, Some(cut)) => return Ok(Consistency::OneCut(cut.unix_ms)),
+                (None, Some(cut)) => return Ok(Consistency::OneCut(cut.unix_ms())),
                 (None, None) => return Ok(Consistency::KeyByKey),
             }
         }
@@ -251,17 +265,23 @@ impl<'a> Run<'a> {
         loop {
             let layer = Layer { partition, run: self.id.of_attempt(pass.number * ATTEMPTS_MAX + attempt) };
             let cut = pass.cut();
-            let copy = PartitionCopy::new(cluster, number, attempt, cut.map(|cut| cut.id));
+            let copy = PartitionCopy::new(cluster, number, attempt, cut);
             attempt += 1;
             match copy.and_then(|copy| copy.run(self.store, layer, &last, mode)) {
                 // A refusal that has another cause comes again without the cut.
-                Err(BackupError::Refused(why)) if cut.is_some() && attempt < ATTEMPTS_MAX => pass.lose_cut(why),
+                Err(BackupError::Refused(why)) if cut.is_some() && attempt < ATTEMPTS_MAX => {
+                    pass.lose_cut(cluster, why)
+                }
+                Err(BackupError::Read(why)) if cut.is_some() && (CUT_ATTEMPTS_MAX..ATTEMPTS_MAX).contains(&attempt) => {
+                    pass.lose_cut(cluster, why)
+                }
                 Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => {
                     cluster.pause(ATTEMPT_PAUSE)
                 }
-                result => {
+                Err(error) => return Err(error),
+                Ok(backup) => {
                     cut.inspect(|cut| cut.release(number));
-                    return result;
+                    return Ok(backup);
                 }
             }
         }

@@ -204,8 +204,8 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<(StoredRun, Cons
     read_users_of_majority(&mut session)?;
     let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     run.check_origin(&mut session, member_since_ms(node))?;
-    session.disconnect();
-    let worked = run.copy_all(&mut session, |pass, _| {
+    let worked = run.copy_all(&mut session, |pass, session| {
+        session.disconnect();
         run.set_facts(facts_of(node));
         run_workers(&run, pass, || Session::new(node, id, &pacer))
     });

@@ -13,8 +13,6 @@ use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-/// A pipeline that meets a transient error is sent again after each of these pauses, in milliseconds.
-const PAUSES_MS: [u64; 3] = [10, 100, 500];
 /// Time in which nothing was read is saved up to this much.
 const BURST: Duration = Duration::from_millis(10);
 
@@ -28,18 +26,9 @@ pub(super) struct Session<'a> {
     socket: Option<BufReader<UnixStream>>,
 }
 
-fn is_transient(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if cluster::is_transient(text))
-}
-
 impl<'a> Session<'a> {
     pub(super) fn new(node: &'a Node, run: RunId, pacer: &'a Pacer) -> Self {
         Self { node, run, pacer, socket: None }
-    }
-
-    /// Closes its connection. The next request opens another.
-    pub(super) fn disconnect(&mut self) {
-        self.socket = None;
     }
 
     fn connect(&self) -> io::Result<BufReader<UnixStream>> {
@@ -78,13 +67,7 @@ impl Cluster for Session<'_> {
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
-        for pause_ms in PAUSES_MS {
-            match self.exchange(pipeline)? {
-                replies if replies.iter().any(is_transient) => std::thread::sleep(Duration::from_millis(pause_ms)),
-                replies => return Ok(replies),
-            }
-        }
-        self.exchange(pipeline)
+        cluster::retry_transient(self, |session| session.exchange(pipeline))
     }
 
     fn pace(&mut self, bytes: usize) {
@@ -94,6 +77,10 @@ impl Cluster for Session<'_> {
         let pause = free_at.saturating_duration_since(now);
         drop(free_at);
         std::thread::sleep(pause);
+    }
+
+    fn disconnect(&mut self) {
+        self.socket = None;
     }
 
     fn pause(&mut self, time: Duration) {

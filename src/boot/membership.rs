@@ -92,8 +92,13 @@ pub(super) fn finalize_new_node(config: &Config, meta: &NodeMeta) -> Result<(), 
 
 /// Whether the node is standalone: the engine may assume that no other node has, or will have, versions of its keys.
 pub(super) fn is_alone(meta: &NodeMeta, map: &Membership) -> bool {
+    has_no_peers(meta) && !knows_others(meta, map)
+}
+
+/// Whether its stored membership map has another node.
+pub(super) fn knows_others(meta: &NodeMeta, map: &Membership) -> bool {
     let own = NodeId::new(meta.node_id);
-    has_no_peers(meta) && map.stamps().all(|(node, _)| node == own)
+    map.stamps().any(|(node, _)| node != own)
 }
 
 /// Whether no other node has, or is about to get, a copy of its membership map.

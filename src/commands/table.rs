@@ -371,9 +371,10 @@ impl Row {
         }
     }
 
-    /// Whether other rows have the same [`Row::number`]: the HELPs, and DYN.ADMIN with its newer subcommands.
+    /// Whether other rows have the same [`Row::number`]: the HELPs, and DYN.ADMIN and DYN.BACKUP with their newer
+    /// subcommands.
     pub(crate) fn shares_number(&self) -> bool {
-        matches!(self.command(), Some(Command::Help | Command::DynAdmin))
+        matches!(self.command(), Some(Command::Help | Command::DynAdmin | Command::DynBackup))
     }
 
     /// Whether this number of arguments, including the name, fits the arity.

@@ -1,6 +1,6 @@
 //! The channel numbers of messages on a link.
 //!
-//! Invariant: a number never changes its meaning. The link layer reserves the numbers from
+//! Invariant: a number never changes its meaning. The markers of a cut have the number 8. The link layer reserves the numbers from
 //! [`annulus_net::peer_frame::CHANNELS_RESERVED`] up.
 
 /// The kind of a message, which selects its handler.

@@ -17,6 +17,7 @@ use std::sync::{Arc, LazyLock};
 use annulus_base::random;
 use annulus_cluster::data_plane::cut_off::Suspects;
 use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
+use annulus_engine::CutId;
 use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::Policy;
 
@@ -24,6 +25,7 @@ use super::execution::request::ReplyBytes;
 use super::jobs::io::{CoreView, Gathered};
 use super::jobs::{Jobs, Sender};
 use super::listeners::Listeners;
+use crate::bugs;
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::acl::login::Login;
@@ -127,6 +129,8 @@ pub struct Core {
     pub runtime: RuntimeConfig,
     /// The cluster.
     pub cluster: Surroundings,
+    /// The cluster view that this core had at a cut, if it has adopted another one since.
+    view_at_cut: Option<(CutId, Arc<ClusterView>)>,
     /// The time of this event-loop iteration.
     pub now: Now,
     /// This machine's uncorrected wall clock, in Unix milliseconds.
@@ -278,6 +282,7 @@ impl Core {
             transactions: Budget::new(quarter_of_memory(&node)),
             runtime,
             cluster,
+            view_at_cut: None,
             now: Now::default(),
             wall_ms: 0,
             round_trip_us: 0,
@@ -366,7 +371,16 @@ impl Core {
             }
         }
         now.configure(&mut self.collections);
+        self.view_at_cut = self.node.backups.cuts.current().map(|cut| (cut, Arc::clone(self.view_at(cut))));
         std::mem::replace(&mut self.cluster, now)
+    }
+
+    /// The cluster view that this core had at the node's current cut.
+    pub(in crate::shard) fn view_at(&self, cut: CutId) -> &Arc<ClusterView> {
+        match &self.view_at_cut {
+            Some((earlier, view)) if *earlier == cut && !bugs::CUT_TRUSTS_LATER_ROUTES.is_on() => view,
+            _ => &self.cluster.view,
+        }
     }
 
     /// Sets the time of an iteration from the machine's clocks and the node's time, which a wrong wall clock does not move.

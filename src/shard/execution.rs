@@ -13,7 +13,7 @@
 mod acceptors;
 mod admission;
 mod answers;
-mod backup;
+pub(super) mod backup;
 mod batch;
 mod cart_cache;
 mod conflict;

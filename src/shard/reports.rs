@@ -4,8 +4,8 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::Shard;
-use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
+use super::execution::{Answers, backup};
 use super::routing::traces::RunningTrace;
 use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
@@ -27,6 +27,9 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::Events) => events::report(),
                 Ok(Question::Resources) => resources::report(node, core.now.unix_ms),
                 Ok(Question::Key) => return execution.inspect(core, request.args[2], to, out),
+                Ok(Question::Hints) => backup::report_hints(core, execution.engine()),
+                Ok(Question::ConfirmCut { cut }) => backup::confirm_cut(core, cut),
+                Ok(Question::RenewCut { cut, released }) => backup::renew_cut(core, cut, released),
                 Err(_) => {
                     writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;

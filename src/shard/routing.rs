@@ -17,6 +17,7 @@
 
 mod atomicity;
 mod cluster_config;
+mod cuts;
 pub mod dispatch;
 pub(crate) mod flow_control;
 pub mod flushdb;

@@ -5,31 +5,29 @@
 //! segment that it keeps is removed instead of being reused. All other keys are read from the store itself.
 //! `evacuation` limits the open files.
 //!
-//! An expiry is no change: a restore would leave that key out anyway.
+//! An expiry is no change: a restore would leave that key out anyway. Nor is an eviction in a cluster, whose reader applies
+//! the eviction horizon. Tombstone GC waits for a partition until it is released, because another replica's view may have the
+//! value that a tombstone has deleted.
 //!
 //! Invariant: the view never delays or refuses a write. If it cannot save a state, it is lost as a whole.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
-use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulus_object::{Database, Version};
-use smallvec::SmallVec;
-
-use super::{CutId, Cuts};
-use crate::bugs::{KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, VIEW_SAVES_NOTHING};
+use super::{CutId, Cuts, KeyAtCut};
+use crate::bugs::{GC_PASSES_VIEW, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, VIEW_SAVES_NOTHING};
 use crate::disk::Disk;
 use crate::disk::watermarks::DiskLevel;
 use crate::engine::{Engine, Key};
-use crate::index::{Entry, IndexHash, Place};
+use crate::index::{IndexHash, Place};
 use crate::read::{ReadPlan, Record, ScanEntry};
 use crate::work::WorkKind;
 
 /// A view may take the core's memory limit divided by this. That comes on top, so that it causes no `OOM` or eviction.
 const MEMORY_SHARE: usize = 16;
 /// The memory of a saved key beside its record. The nodes of a B-tree are at least half full.
-const SAVED_KEY_BYTES: usize = 2 * (size_of::<(IndexHash, Option<SavedKey>)>() + size_of::<IndexHash>());
+const SAVED_KEY_BYTES: usize = 2 * (size_of::<(IndexHash, Option<KeyAtCut>)>() + size_of::<IndexHash>());
 const _: () = assert!(SAVED_KEY_BYTES <= 350, "the manual gives this size");
 
 /// A tick closes so many files. Each takes a second descriptor meanwhile.
@@ -65,14 +63,9 @@ pub enum ViewLost {
     /// Keys now also arrive and leave by partition.
     #[error("the node has joined a cluster")]
     Joined,
-}
-
-/// A key that had a value at the cut.
-struct SavedKey {
-    versions: SmallVec<[Version; 1]>,
-    /// It is a page, an anchor or an empty collection.
-    is_hidden: bool,
-    record: ScanEntry,
+    /// The node has dropped this partition.
+    #[error("the partition has moved to another node")]
+    HandedOff,
 }
 
 /// A file with saved records.
@@ -100,7 +93,7 @@ impl KeptFileId {
 /// The saved part of one partition.
 struct SavedPartition<F> {
     /// `None` stands for a key that was absent.
-    keys: BTreeMap<IndexHash, Option<SavedKey>>,
+    keys: BTreeMap<IndexHash, Option<KeyAtCut>>,
     /// By file number and generation.
     files: BTreeMap<(u16, u64), KeptFile<F>>,
     bytes: usize,
@@ -118,12 +111,14 @@ pub(crate) struct CutView<F> {
     /// The cut that the other fields belong to.
     cut: Option<CutId>,
     loss: Option<ViewLost>,
+    /// The partitions that the store has dropped since the cut.
+    dropped: BTreeSet<u16>,
     partitions: BTreeMap<u16, SavedPartition<F>>,
     bytes: usize,
     /// The files that it no longer keeps. The next ticks close them in the background.
     released_files: Vec<F>,
     /// The keys that it no longer needs. The next ticks free them.
-    released_keys: Vec<btree_map::IntoValues<IndexHash, Option<SavedKey>>>,
+    released_keys: Vec<btree_map::IntoValues<IndexHash, Option<KeyAtCut>>>,
     /// A step of `evacuation` is in flight.
     pub(super) is_evacuating: bool,
 }
@@ -134,6 +129,7 @@ impl<F> CutView<F> {
             cuts,
             cut: None,
             loss: None,
+            dropped: BTreeSet::new(),
             partitions: BTreeMap::new(),
             bytes: 0,
             released_files: Vec::new(),
@@ -148,6 +144,7 @@ impl<F> CutView<F> {
         if self.cut != current {
             self.cut = current;
             self.loss = None;
+            self.dropped.clear();
             self.release(|_| true);
         }
     }
@@ -182,18 +179,48 @@ impl<F> CutView<F> {
         }
     }
 
+    /// Drops one partition of the view, because the store drops its keys.
+    pub(crate) fn lose_partition(&mut self, partition: u16) {
+        self.follow();
+        self.dropped.insert(partition);
+        self.release(|other| other == partition);
+    }
+
+    /// Whether a reader may yet ask this view for a partition.
+    fn keeps(&mut self, partition: u16) -> bool {
+        self.follow();
+        self.cut.is_some_and(|cut| self.check(cut, partition).is_ok())
+    }
+
+    /// Whether a partition's tombstones and contexts have to stay as they are.
+    pub(crate) fn holds_gc(&mut self, partition: u16) -> bool {
+        self.keeps(partition) && !GC_PASSES_VIEW.is_on()
+    }
+
     /// Checks that the view has a partition as of a cut.
     pub(super) fn check(&mut self, cut: CutId, partition: u16) -> Result<(), ViewLost> {
         self.follow();
         if self.cut != Some(cut) || !self.cuts.needs(cut, partition) {
             return Err(ViewLost::Unknown);
         }
+        if self.dropped.contains(&partition) {
+            return Err(ViewLost::HandedOff);
+        }
         self.loss.map_or(Ok(()), Err)
     }
 
     /// The saved state of a key, if it has changed since the cut.
-    fn saved(&self, partition: u16, hash: IndexHash) -> Option<&Option<SavedKey>> {
+    pub(super) fn saved(&self, partition: u16, hash: IndexHash) -> Option<&Option<KeyAtCut>> {
         self.partitions.get(&partition)?.keys.get(&hash)
+    }
+
+    /// The saved states of a partition from a hash on, in the order of their hashes.
+    pub(super) fn saved_from(
+        &self,
+        partition: u16,
+        first: IndexHash,
+    ) -> impl Iterator<Item = (&IndexHash, &Option<KeyAtCut>)> + Clone {
+        self.partitions.get(&partition).into_iter().flat_map(move |saved| saved.keys.range(first..))
     }
 
     /// The file of a saved record, and its length.
@@ -206,7 +233,7 @@ impl<F> CutView<F> {
         files.iter().flat_map(|id| {
             let saved = &self.partitions[&id.partition];
             saved.files[&id.file].keys.iter().map(|hash| match &saved.keys[hash] {
-                Some(SavedKey { record: ScanEntry::OnDisk(plan), .. }) => plan,
+                Some(KeyAtCut { record: ScanEntry::OnDisk(plan), .. }) => plan,
                 _ => unreachable!("a file lists the keys whose saved record it has"),
             })
         })
@@ -248,12 +275,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// The same before a key is evicted or otherwise removed without a write.
+    /// The same before a standalone node evicts a key, or otherwise removes it without a write.
     #[inline]
     pub(crate) fn save_before_removal(&mut self, partition: u16, hash: IndexHash) {
         // Without files no write is pending. With them, only keys without a value are removed.
         if self.view.cuts.current().is_some()
             && self.is_memory()
+            && self.config.is_alone
             && self.visible(partition, hash, self.now_ms).is_some()
         {
             self.save_state(partition, hash.widen());
@@ -262,10 +290,8 @@ impl<D: Disk> Engine<D> {
 
     #[cold]
     fn save_state(&mut self, partition: u16, hash: u128) {
-        self.view.follow();
-        let is_needed = self.view.cut.is_some_and(|cut| self.view.cuts.needs(cut, partition));
-        let is_saved = self.view.saved(partition, IndexHash::of(hash)).is_some();
-        if !is_needed || is_saved || self.view.loss.is_some() || VIEW_SAVES_NOTHING.is_on() {
+        let is_needed = self.view.keeps(partition) && self.view.saved(partition, IndexHash::of(hash)).is_none();
+        if !is_needed || VIEW_SAVES_NOTHING.is_on() {
             return;
         }
         let key = self.present_state(partition, hash);
@@ -292,37 +318,6 @@ impl<D: Disk> Engine<D> {
     pub(super) fn limit_view_memory(&mut self) {
         if self.view.bytes > self.config.memory_bytes / MEMORY_SHARE {
             self.view.lose(ViewLost::Memory);
-        }
-    }
-
-    /// A key's state now. `hash` is its full hash, unless no write of it is pending.
-    fn present_state(&mut self, partition: u16, hash: u128) -> Option<SavedKey> {
-        if let Some(pending) = self.pending.get(hash) {
-            let record = pending.view();
-            return self.is_listed(&record, self.now_ms).then(|| SavedKey {
-                versions: record.siblings().map(|sibling| Version::of(&sibling)).collect(),
-                is_hidden: record.is_hidden(),
-                record: ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))),
-            });
-        }
-        let entry = self.visible(partition, IndexHash::of(hash), self.now_ms)?;
-        Some(SavedKey {
-            versions: self.keydir.versions_of_entry(partition, &entry).siblings.into_iter().collect(),
-            is_hidden: self.keydir.database_of(partition, &entry) == Database::HIDDEN,
-            // A place takes less memory than a copy out of the log cache.
-            record: if self.is_memory() {
-                self.copy_or_place(partition, &entry)
-            } else {
-                ScanEntry::OnDisk(self.plan(partition, &entry))
-            },
-        })
-    }
-
-    /// An entry's record with its checksum, or its place if it needs a disk read.
-    fn copy_or_place(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
-        match self.checksummed_record(partition, entry) {
-            Some(record) => ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record)))),
-            None => ScanEntry::OnDisk(self.plan(partition, entry)),
         }
     }
 
@@ -362,67 +357,5 @@ impl<D: Disk> Engine<D> {
     /// The memory of the current view. It does not count against the limit.
     pub fn view_bytes(&self) -> usize {
         self.view.bytes
-    }
-
-    /// As [`Engine::scan_versions`], with the keys as they were at a cut.
-    pub fn scan_versions_at(
-        &mut self,
-        cut: CutId,
-        partition: u16,
-        from: u64,
-        max: usize,
-        mut visit: impl FnMut(u128, &[Version]),
-    ) -> Result<Option<u64>, ViewLost> {
-        self.view.check(cut, partition)?;
-        let first = IndexHash { high: from, low: 0 };
-        let saved = self.view.partitions.get(&partition).into_iter();
-        let saved = saved.flat_map(|saved| saved.keys.range((Bound::Included(first), Bound::Unbounded)));
-        // The keys that were deleted since the cut count for the length of a step too.
-        let end_of_saved = saved.clone().skip(max).map(|(hash, _)| hash.high).find(|high| *high > from);
-        let is_before = |hash: IndexHash, end: Option<u64>| end.is_none_or(|end| hash.high < end);
-        let end_of_stored = self.scan_versions(partition, from, max, self.now_ms, |hash, versions| {
-            let index_hash = IndexHash::of(hash);
-            if is_before(index_hash, end_of_saved) && self.view.saved(partition, index_hash).is_none() {
-                visit(hash, versions);
-            }
-        });
-        let end = end_of_stored.into_iter().chain(end_of_saved).min();
-        for (hash, key) in saved.take_while(|(hash, _)| is_before(**hash, end)) {
-            if let Some(SavedKey { versions, is_hidden: false, .. }) = key {
-                visit(hash.widen(), versions);
-            }
-        }
-        Ok(end)
-    }
-
-    /// The records that some keys or pages had at a cut, with their checksums. Only the upper 72 bits of a hash count. The
-    /// list ends early once the records have `bytes_max`. Start their reads before anything else changes the store.
-    pub fn records_at(
-        &mut self,
-        cut: CutId,
-        partition: u16,
-        hashes: &[u128],
-        bytes_max: usize,
-    ) -> Result<Vec<Option<ScanEntry>>, ViewLost> {
-        self.view.check(cut, partition)?;
-        let pending = self.pending.iter().filter(|(_, write)| write.partition == partition);
-        let pending: BTreeMap<IndexHash, u128> = pending.map(|(hash, _)| (IndexHash::of(hash), hash)).collect();
-        let mut records = Vec::with_capacity(hashes.len());
-        let mut bytes = 0;
-        for hash in hashes.iter().copied().map(IndexHash::of) {
-            let record = if let Some(saved) = self.view.saved(partition, hash) {
-                saved.as_ref().map(|key| key.record.clone())
-            } else if let Some(full_hash) = pending.get(&hash) {
-                self.present_state(partition, *full_hash).map(|key| key.record)
-            } else {
-                self.visible(partition, hash, self.now_ms).map(|entry| self.copy_or_place(partition, &entry))
-            };
-            bytes += record.as_ref().map_or(0, ScanEntry::record_bytes);
-            records.push(record);
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        Ok(records)
     }
 }

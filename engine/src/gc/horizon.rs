@@ -32,8 +32,12 @@ impl<D: Disk> Engine<D> {
         self.gc.horizon(partition)
     }
 
-    /// Raises a partition's GC horizon (it never falls) and purges the tombstones up to `horizon`.
+    /// Raises a partition's GC horizon (it never falls) and purges the tombstones up to `horizon`. It does nothing while the
+    /// view of a cut keeps the partition, and a later round raises the horizon.
     pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
+        if self.view.holds_gc(partition) {
+            return;
+        }
         self.gc.set_horizon(partition, horizon.max(self.floor(partition)));
         self.leave_out(partition, horizon);
         self.prune_contexts(partition);
@@ -55,6 +59,9 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         // A later dot at or below the horizon would be mistaken for a deleted version.
         self.dots.clock.observe(horizon);
+        if horizon > self.floor(partition) && self.view.holds_gc(partition) {
+            return false;
+        }
         let mut settled = Vec::new();
         self.visit_purgeable_tombstones(partition, horizon, |entry| settled.push(entry));
         for entry in &settled {
@@ -143,6 +150,9 @@ impl<D: Disk> Engine<D> {
 
     /// Removes the versions that match `is_over` from a key's entry and from the Merkle tree.
     fn purge_versions(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
+        if self.view.holds_gc(partition) {
+            return;
+        }
         if entry.has_siblings() {
             self.purge_siblings(partition, entry, is_over);
         } else if self.keydir.versions_of_entry(partition, entry).siblings.iter().all(is_over) {

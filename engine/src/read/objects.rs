@@ -174,7 +174,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether a key has state that is neither purged nor hidden by a FLUSHALL.
-    fn is_known(&self, key: &Key<'_>) -> bool {
+    pub(crate) fn is_known(&self, key: &Key<'_>) -> bool {
         let clock = match self.pending.get(key.hash) {
             Some(pending) => Some(pending.view().dot().clock),
             None => {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_engine::disk::memory::MemoryDisk;
-use annulus_engine::{CutId, Cuts, Durability, RecordRef, ScanEntry, ViewLost};
+use annulus_engine::{CutId, Cuts, Durability, ScanEntry, ViewLost};
+use annulus_object::ObjectView;
 use annulus_object::mutation::Bug;
 
 use crate::support::{Node, Random, owned, partition_of, tiny};
@@ -74,10 +75,10 @@ impl Run {
             }
             assert_eq!(BTreeSet::from_iter(&hashes).len(), hashes.len(), "each key is listed once");
             for hash in hashes {
-                let record = self.record(cut, partition, hash)?;
-                let record = RecordRef::check(&record).expect("it has its checksum");
-                assert_eq!(partition_of(record.key()), partition);
-                keys.insert(record.key().to_vec(), record.body().to_vec());
+                let (name, object) = self.object(cut, partition, hash)?;
+                assert_eq!(partition_of(&name), partition);
+                let only = ObjectView::check(&object).unwrap().only_sibling().unwrap();
+                keys.insert(name, only.value.ok_or("a listed key is deleted")?.to_vec());
                 let writes = self.random.below(writes_max + 1);
                 self.write(writes);
             }
@@ -86,17 +87,21 @@ impl Run {
         Ok(keys)
     }
 
-    fn record(&mut self, cut: CutId, partition: u16, hash: u128) -> Result<Vec<u8>, String> {
-        let found = self.node.cores[0].records_at(cut, partition, &[hash], 1).map_err(|lost| lost.to_string())?;
-        let record = match found.into_iter().flatten().next().ok_or("a listed key has no record")? {
-            ScanEntry::InMemory(record) => record,
+    /// The name and the object of a key.
+    fn object(&mut self, cut: CutId, partition: u16, hash: u128) -> Result<(Vec<u8>, Vec<u8>), String> {
+        let found = self.node.cores[0].keys_at(cut, partition, &[hash], 1).map_err(|lost| lost.to_string())?;
+        let key = found.into_iter().flatten().next().ok_or("a listed key has no record")?;
+        let record = match key.record() {
+            ScanEntry::InMemory(record) => record.clone(),
             ScanEntry::OnDisk(plan) => {
                 self.disk_reads += 1;
-                assert!(self.node.cores[0].start_read(&plan, u64::MAX));
+                assert!(self.node.cores[0].start_read(plan, u64::MAX));
                 self.node.finish_read(u64::MAX).map_err(|error| error.to_string())?
             }
         };
-        Ok(record.view().bytes().to_vec())
+        let mut object = Vec::new();
+        key.encode_object(&record, &mut object);
+        Ok((record.key().to_vec(), object))
     }
 
     /// Takes and reads three cuts. Returns whether each had the keys of its moment.
@@ -104,7 +109,7 @@ impl Run {
         (0..3).all(|_| {
             self.write(100);
             let expected = self.present_keys();
-            let cut = self.cuts.begin();
+            let cut = self.cuts.begin(0, 0);
             let is_right = self.read(cut, 12) == Ok(expected);
             self.node.tick();
             assert!(!is_right || self.node.cores[0].view_bytes() == 0, "a released partition takes no memory");
@@ -145,7 +150,7 @@ fn a_long_cut_keeps_few_removed_files_open() {
     (0..COLD_KEYS).for_each(|number| run.node.write(&cold_key(number), Some((b"old".to_vec(), 0))));
     run.write(200);
     let expected = run.present_keys();
-    let cut = run.cuts.begin();
+    let cut = run.cuts.begin(0, 0);
     let mut most_files = 0;
     for number in 0..COLD_KEYS {
         run.node.write(&cold_key(number), Some((b"new".to_vec(), 0)));
@@ -160,7 +165,7 @@ fn a_long_cut_keeps_few_removed_files_open() {
 fn read_after(durability: Durability, event: impl FnOnce(&mut Run, CutId)) -> Result<Keys, String> {
     let mut run = Run::new(1, durability);
     run.write(100);
-    let cut = run.cuts.begin();
+    let cut = run.cuts.begin(0, 0);
     event(&mut run, cut);
     run.read(cut, 0)
 }
@@ -179,7 +184,7 @@ fn a_flushall_costs_the_view() {
 fn a_cut_that_has_ended_is_not_read() {
     let unknown = Err(ViewLost::Unknown.to_string());
     assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.end(cut)), unknown);
-    assert_eq!(read_after(Durability::Sync, |run, _| _ = run.cuts.begin()), unknown);
+    assert_eq!(read_after(Durability::Sync, |run, _| _ = run.cuts.begin(0, 0)), unknown);
     assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.release(cut, 0)), unknown);
     let join = |run: &mut Run, _| run.node.cores[0].join_others();
     assert_eq!(read_after(Durability::Sync, join), Err(ViewLost::Joined.to_string()));

@@ -1,9 +1,10 @@
 //! DYN.BACKUP: the reads from which `backup` builds a run. Their replies are binary: see `wire`.
 //!
 //! VERSIONS and KEYS ask one replica of a partition, and `shard/execution/backup.rs` answers them. DUMP is a data command.
+//! CUT is a job in `shard/routing/cuts.rs`.
 //!
 //! Invariant: a reply has values only in the encodings of `annulus_rdb`, never in their stored form. The exception is KEYS
-//! with a cut, which only the node's own run knows.
+//! with a cut.
 
 pub(crate) mod wire;
 
@@ -38,6 +39,9 @@ pub(crate) static ROWS: &[Row] = rows! { Server:
 };
 
 static SUBCOMMANDS: &[Row] = rows! { Server:
+    "dyn.backup|cut" -2 () [ADMIN NOSCRIPT] "0.4.0"
+        => served(Command::DynBackup, Route::Replica, "[cut released]", "O(N) for N nodes",
+            "Internal: takes a cut of all keys, or renews one and releases its first partitions.");
     "dyn.backup|dump" -3 (2 2 1) [READONLY ADMIN NOSCRIPT] "0.2.0"
         => data(dump, Access::Read, "key [selection]", "O(N) for N bytes returned",
             "Internal: returns a key's siblings, or some pages of a large collection.")
@@ -45,7 +49,7 @@ static SUBCOMMANDS: &[Row] = rows! { Server:
     "dyn.backup|help" 2 () [LOADING STALE] "0.2.0" => help();
     "dyn.backup|keys" -5 () [ADMIN NOSCRIPT] "0.2.0"
         => served(Command::DynBackupKeys, Route::Replica, "node partition hashes [cut]", "O(N) for N hashes",
-            "Internal: returns the names of keys in one replica, or their records at a cut.");
+            "Internal: returns the names of keys in one replica, or their objects at a cut.");
     "dyn.backup|versions" -5 () [ADMIN NOSCRIPT] "0.2.0"
         => served(Command::DynBackupVersions, Route::Replica, "node partition cursor [cut]", "O(1) for each step",
             "Internal: returns the hashes and versions of the next keys in one replica.");
@@ -77,11 +81,27 @@ pub(crate) fn cursor(args: Args<'_>) -> Result<u64, &'static str> {
     number(args[4]).ok_or("ERR invalid cursor")
 }
 
+fn parse_cut(argument: &[u8]) -> Result<CutId, &'static str> {
+    number(argument).and_then(CutId::new).ok_or("ERR the cut is a positive number")
+}
+
 /// The cut that VERSIONS or KEYS reads, if it names one.
 pub(crate) fn cut(args: Args<'_>) -> Result<Option<CutId>, &'static str> {
     match &args[5..] {
         [] => Ok(None),
-        [cut] => str::from_utf8(cut).ok().and_then(CutId::parse).map(Some).ok_or("ERR the cut is a positive number"),
+        [cut] => parse_cut(cut).map(Some),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+/// The cut that CUT renews, and the number of partitions that it releases. `None` if it takes a new one.
+pub(crate) fn renewal(args: Args<'_>) -> Result<Option<(CutId, u32)>, &'static str> {
+    match &args[2..] {
+        [] => Ok(None),
+        [cut, released] => {
+            let released = number(released).and_then(|count| count.try_into().ok());
+            Ok(Some((parse_cut(cut)?, released.ok_or("ERR the released partitions are a number")?)))
+        }
         _ => Err(SYNTAX_ERROR),
     }
 }

@@ -75,6 +75,17 @@ pub(crate) enum Question {
     },
     Events,
     Resources,
+    /// The members for which a core has hints. This question and the next two belong to a backup's cut.
+    Hints,
+    /// Takes a cut, and confirms the node's view of it.
+    ConfirmCut {
+        cut: u64,
+    },
+    /// Renews that view, and releases its first partitions. Releasing all ends it.
+    RenewCut {
+        cut: u64,
+        released: u32,
+    },
 }
 
 /// A core's answer to the [`Question`] of the same name.
@@ -89,6 +100,9 @@ pub(crate) enum Report {
     Spans(Vec<trace::Span>),
     Events(Vec<LogLine>),
     Resources(resources::Resources),
+    Hints(Vec<u64>),
+    /// Whether the node has a confirmed view of the cut.
+    Cut(bool),
 }
 
 impl Report {
@@ -208,6 +222,9 @@ impl Survey {
             Question::Events => self.with_missing(events::merge(self)),
             Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),
+            Question::Hints | Question::ConfirmCut { .. } | Question::RenewCut { .. } => {
+                unreachable!("a cut writes its own reply")
+            }
         };
         fields.write(out);
     }

@@ -87,7 +87,8 @@ fn served_is_sane(row: &Row) {
             assert_eq!(i16::from(keys.first), i16::from(keys.last), "{name}")
         }
         (Route::Gather(_), Some(keys)) => assert_eq!(keys.last, -1, "{name}"),
-        (Route::Replica, None) => assert!(row.arity > 3, "{name}"),
+        // Routing reads the node and the partition, which only CUT lacks.
+        (Route::Replica, None) => assert!(!row.check_arity(3) || name == "dyn.backup|cut", "{name}"),
         (Route::Slot, None) => assert!(row.check_arity(row.arity.unsigned_abs().max(3).into()), "{name}"),
         (
             Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Script | Route::Scripts,
@@ -103,7 +104,7 @@ fn every_served_command_has_its_own_code() {
     let commands: Vec<Command> = with_subcommands().filter_map(Row::command).collect();
     for &command in Command::ALL {
         let rows = commands.iter().filter(|other| **other == command).count();
-        let is_shared = matches!(command, Command::Help | Command::DynAdmin);
+        let is_shared = matches!(command, Command::Help | Command::DynAdmin | Command::DynBackup);
         assert!(rows == 1 || (is_shared && rows > 1) || command == Command::Data, "{command:?}");
         assert_eq!(Command::ALL[command.index()], command);
     }

@@ -33,3 +33,4 @@ pub mod transaction;
 pub use bugs::DELIBERATE_BUGS;
 #[doc(hidden)]
 pub use compat::*;
+pub use coordinator::read_resolver::merge_replicas;

@@ -52,6 +52,15 @@ pub struct MemberView {
 }
 
 impl MemberView {
+    /// Whether it may have stood in for a replica, and would hand that hint off.
+    pub(crate) fn may_have_hints(&self) -> bool {
+        match self.role {
+            Role::Active | Role::Leaving => true,
+            Role::Joining => self.is_up,
+            Role::Removed => false,
+        }
+    }
+
     /// Whether a leaving or removed node is still alive and has partitions to hand off.
     pub(crate) fn still_hands_over(&self) -> bool {
         let holds = self.announced.as_ref().map(|announced| announced.holdings).unwrap_or_default();

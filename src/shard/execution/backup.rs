@@ -1,20 +1,28 @@
-//! DYN.BACKUP VERSIONS and KEYS: the keys of this core's replica of a partition, now or at a cut.
+//! DYN.BACKUP VERSIONS and KEYS: the keys of this core's replica of a partition, now or at a cut. This module also answers
+//! the questions of a cut's leader.
 //!
 //! Invariant: only a complete replica answers, and never with fewer keys than it has. A backup takes a missing key for a
 //! deleted one.
 
+use std::rc::Rc;
+
 use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{CutId, Disk, Engine, ScanEntry, ViewLost};
+use annulus_engine::{CutId, Disk, Engine, KeyAtCut, ScanEntry, ViewLost};
 use annulus_net::resp::writer;
+use annulus_object::Clock;
+use annulus_object::value::transaction::CommitRecord;
 use annulus_object::value::tree::InternalName;
 
 use super::Fetched;
 use super::jobs::{ExecutionIo, ExecutionJobs};
 use super::readings::Reading;
 use super::request::{ReplyTo, Request};
-use crate::commands::backup::wire::{self, Wanted};
+use super::snapshot::hint_barrier::may_hand_off_to;
+use crate::bugs;
+use crate::commands::backup::wire::{self, ReplicaAtCut, Wanted};
 use crate::commands::backup::{self, NO_CUT, Replica};
+use crate::commands::survey::Report;
 use crate::shard::core::Core;
 use crate::shard::jobs::{JobResult, Receiver};
 
@@ -49,46 +57,73 @@ pub(super) fn begin_reading_cut<D: Disk>(
     let hash_of = |wanted| match wanted {
         Wanted::Key(hash) => hash,
         Wanted::Page(tree, number) => engine.key(&InternalName::Page(tree, number).encode(), partition).hash,
+        Wanted::CommitRecord => engine.key(&CommitRecord::name(partition), partition).hash,
     };
     let hashes = backup::wanted(request.args)?.into_iter().map(hash_of).collect();
     jobs.spawn_command("backup", to, async move |io| read_cut(io, cut, partition, hashes).await);
     Ok(())
 }
 
+/// Checks that this core's view of a partition may be read, and describes it. The error is the reply.
+fn replica_at<D: Disk>(core: &Core, engine: &Engine<D>, cut: CutId, partition: u16) -> Result<ReplicaAtCut, String> {
+    if !core.node.backups.cut_lease.is_confirmed(cut) && !bugs::UNCONFIRMED_VIEW_IS_READ.is_on() {
+        return Err(no_cut(ViewLost::Unknown));
+    }
+    let view = core.view_at(cut);
+    let is_standalone = core.cluster.is_standalone();
+    if !is_standalone && !view.routes.is_complete_replica(partition, view.own) {
+        return Err(format!("{NO_CUT} it was no complete replica at the cut"));
+    }
+    Ok(ReplicaAtCut {
+        routes: view.routes.standing(partition).mark,
+        replicas: if is_standalone { 1 } else { view.routes.owners(partition).len() },
+        flushed_to: view.dead,
+        // The view of a standalone node has saved the evicted keys.
+        evicted_to: if is_standalone { Clock::ZERO } else { engine.eviction_horizon(partition) },
+    })
+}
+
 async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hashes: Vec<u128>) -> JobResult {
     let channels = io.clone();
     // A place on the disk is valid only in the step that has found it.
-    let started = io.with(move |execution, _| {
-        let mut records: Vec<Option<Receiver<Fetched>>> = Vec::new();
-        for entry in execution.engine_mut().records_at(cut, partition, &hashes, STEP_BYTES)? {
-            let Some(entry) = entry else {
-                records.push(None);
+    let started = io.with(move |execution, core| {
+        let replica = replica_at(core, execution.engine(), cut, partition)?;
+        let mut keys: Vec<Option<(KeyAtCut, Receiver<Fetched>)>> = Vec::new();
+        for key in execution.engine_mut().keys_at(cut, partition, &hashes, STEP_BYTES).map_err(no_cut)? {
+            let Some(key) = key else {
+                keys.push(None);
                 continue;
             };
             let (sender, record) = channels.channel();
-            match entry {
-                ScanEntry::InMemory(record) => sender.send(Ok(record)),
+            match key.record() {
+                ScanEntry::InMemory(record) => sender.send(Ok(Rc::clone(record))),
                 ScanEntry::OnDisk(plan) => {
-                    if !execution.readings.start(execution.store.engine_mut(), &plan, Reading::Job(sender)) {
+                    if !execution.readings.start(execution.store.engine_mut(), plan, Reading::Job(sender)) {
                         break;
                     }
                 }
             }
-            records.push(Some(record));
+            keys.push(Some((key, record)));
         }
-        Ok(records)
+        Ok::<_, String>((replica, keys))
     });
-    let records = started.await.map_err(no_cut)?;
-    if records.is_empty() {
-        return Err("BUSY too many disk reads are in flight".to_owned().into());
+    let (replica, keys) = started.await?;
+    if keys.is_empty() {
+        return Err("BUSY too many disk reads are in flight".into());
     }
     let mut content = Vec::new();
-    for record in records {
-        let record = match record {
-            Some(record) => Some(record.await.map_err(|error| format!("ERR reading the value failed: {error}"))?),
-            None => None,
-        };
-        put_bytes(&mut content, record.as_ref().map_or(&[], |record| record.view().bytes()));
+    replica.put(&mut content);
+    let mut object = Vec::new();
+    for key in keys {
+        object.clear();
+        if let Some((key, record)) = key {
+            let record = record.await.map_err(|error| format!("ERR reading the value failed: {error}"))?;
+            key.encode_object(&record, &mut object);
+            put_bytes(&mut content, record.key());
+        } else {
+            put_bytes(&mut content, &[]);
+        }
+        put_bytes(&mut content, &object);
     }
     let mut reply = Vec::new();
     writer::bulk(&mut reply, &content);
@@ -108,7 +143,10 @@ pub(super) fn list_versions<D: Disk>(
     let mut keys = Vec::new();
     let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
     let next = match backup::cut(request.args)? {
-        Some(cut) => engine.scan_versions_at(cut, partition, from, STEP_KEYS, put).map_err(no_cut)?,
+        Some(cut) => {
+            replica_at(core, engine, cut, partition)?;
+            engine.scan_versions_at(cut, partition, from, STEP_KEYS, put).map_err(no_cut)?
+        }
         None => engine.scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put),
     };
     put_varint(&mut reply, next.unwrap_or(0));
@@ -127,4 +165,30 @@ fn own_partition(core: &Core, request: &Request<'_>) -> Result<u16, String> {
     } else {
         Err(format!("NOQUORUM node {node} is no complete replica of partition {partition}: send it again"))
     }
+}
+
+/// The members to which this core may yet hand off a hint.
+pub(in crate::shard) fn report_hints<D: Disk>(core: &Core, engine: &Engine<D>) -> Report {
+    let members = core.cluster.view.members.iter().map(|member| member.node);
+    Report::Hints(members.filter(|node| may_hand_off_to(core, engine, *node)).map(|node| node.raw()).collect())
+}
+
+pub(in crate::shard) fn confirm_cut(core: &Core, cut: u64) -> Report {
+    let backups = &core.node.backups;
+    Report::Cut(CutId::new(cut).is_some_and(|cut| backups.cut_lease.confirm(&backups.cuts, cut, core.now_us())))
+}
+
+/// Renews the node's view of a cut, and releases so many partitions. Releasing all ends the view.
+pub(in crate::shard) fn renew_cut(core: &Core, cut: u64, released: u32) -> Report {
+    let backups = &core.node.backups;
+    let Some(cut) = CutId::new(cut).filter(|cut| backups.cuts.current() == Some(*cut)) else {
+        return Report::Cut(false);
+    };
+    if released >= core.map.partitions() {
+        backups.cuts.end(cut);
+        return Report::Cut(false);
+    }
+    backups.cut_lease.renew(cut, core.now_us());
+    (0..released).flat_map(u16::try_from).for_each(|partition| backups.cuts.release(cut, partition));
+    Report::Cut(backups.cut_lease.is_confirmed(cut))
 }

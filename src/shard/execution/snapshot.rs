@@ -5,7 +5,7 @@
 
 mod anchor_lists;
 mod frames;
-mod hint_barrier;
+pub(super) mod hint_barrier;
 mod intent_barrier;
 mod verifier;
 

@@ -181,7 +181,7 @@ fn write(fleet: &mut Fleet, node: usize, commands: &str) -> Vec<String> {
 /// Ends the cut of the first node's run, as a later cut would.
 fn lose_cut(fleet: &Fleet) {
     let cuts = &fleet.nodes[0].node.backups.cuts;
-    cuts.end(cuts.begin());
+    cuts.end(cuts.begin(0, 0));
 }
 
 fn string(text: &str) -> Value {

@@ -13,6 +13,7 @@
 //! Invariant: a run is a function of its seed and its options.
 
 mod aimed;
+mod backups;
 mod cache;
 mod carts;
 mod clients;
@@ -126,6 +127,8 @@ enum Event {
     RenewCut,
     /// The next step of the scenario with ordered indexes is due.
     RangeStep,
+    /// A client of a run with backups goes on.
+    BackupClient(usize),
     /// A stuttering node stands still once more.
     Stutter { node: usize, until: Instant },
 }
@@ -144,6 +147,7 @@ struct World {
     network: Network,
     wiretap: Wiretap,
     clients: Clients,
+    backups: backups::Backups,
     cache: CacheClients,
     collections: CollectionClients,
     carts: carts::Carts,
@@ -242,6 +246,7 @@ impl World {
             network: Network::new(seed, &shape),
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
+            backups: backups::Backups::default(),
             cache: CacheClients::default(),
             collections: CollectionClients::default(),
             carts: carts::Carts::new(seed, &shape),
@@ -303,6 +308,7 @@ impl World {
             Event::PolicyChange => self.change_policy(),
             Event::RenewCut => self.renew_cut(),
             Event::RangeStep => self.range_step(),
+            Event::BackupClient(number) => self.step_backup_client(number),
             Event::Stutter { node, until } => self.stutter(node, until),
         }
     }

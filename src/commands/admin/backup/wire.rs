@@ -4,21 +4,25 @@
 //! number    unsigned LEB128                  bytes  number │ so many bytes
 //! hash      the upper 72 bits, big-endian    page   number │ number (version)
 //!
+//! CUT       number (the cut) │ number (its time) │ number (FLUSHALL marker) │ number (a member with a view)+
 //! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
 //! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
-//!   at a cut  bytes (a stored record; none if there was no value)+                   for the first that were wanted
+//!   at a cut  replica │ (bytes (stored name) │ bytes (object; none if absent))+      for the first that were wanted
+//! replica   number (routes fingerprint) │ number (replicas) │ number (FLUSHALL marker) │ number (eviction horizon)
 //! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
 //!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
 //! selection number (version) │ number*
-//! wanted    (0 │ hash  or  1 │ number (tree) │ number (of a page))*
+//! wanted    (0 │ hash  or  1 │ number (tree) │ number (of a page)  or  2)*             2 is the commit record
 //! ```
 
 use std::hash::Hasher;
 
 pub(crate) use annulus_backup_format::parts::{HASH_BYTES, Input, Sibling, put_hash};
 use annulus_base::bytes::{put_bytes, put_varint};
-use annulus_object::Version;
+use annulus_cluster::base::ids::{Fingerprint, NodeId};
+use annulus_engine::CutId;
 use annulus_object::value::tree::{PageId, TreeId, TreeVersion};
+use annulus_object::{Clock, Version};
 
 fn put_page(out: &mut Vec<u8>, id: PageId) {
     put_varint(out, id.number);
@@ -60,6 +64,69 @@ pub(super) fn decode_selection(bytes: &[u8], numbers_max: usize) -> Option<(Tree
     (numbers.len() <= numbers_max && numbers.is_sorted()).then_some((since, numbers))
 }
 
+fn take_clock(input: &mut Input<'_>) -> Option<Clock> {
+    Clock::from_raw(input.number()?)
+}
+
+/// The reply to CUT.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TakenCut {
+    pub(crate) id: CutId,
+    pub(crate) unix_ms: u64,
+    /// The marker of the last FLUSHALL before it.
+    pub(crate) flushed_to: Clock,
+    /// The members whose views count.
+    pub(crate) members: Vec<NodeId>,
+}
+
+impl TakenCut {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let numbers = [self.id.number(), self.unix_ms, self.flushed_to.raw()].into_iter();
+        numbers.chain(self.members.iter().map(|node| node.raw())).for_each(|number| put_varint(&mut out, number));
+        out
+    }
+
+    pub(crate) fn decode(reply: &[u8]) -> Option<Self> {
+        let mut input = Input::new(reply);
+        Some(Self {
+            id: CutId::new(input.number()?)?,
+            unix_ms: input.number()?,
+            flushed_to: take_clock(&mut input)?,
+            members: input.all(|input| NodeId::checked(input.number()?))?,
+        })
+    }
+}
+
+/// What a replica says about its partition in each reply to KEYS at a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ReplicaAtCut {
+    /// The routes fingerprint that it had at the cut, and the number of serving replicas in those routes.
+    pub(crate) routes: Fingerprint,
+    pub(crate) replicas: usize,
+    /// The marker of its last FLUSHALL.
+    pub(crate) flushed_to: Clock,
+    /// Its eviction horizon now.
+    pub(crate) evicted_to: Clock,
+}
+
+impl ReplicaAtCut {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        for number in [self.routes.0, self.replicas as u64, self.flushed_to.raw(), self.evicted_to.raw()] {
+            put_varint(out, number);
+        }
+    }
+
+    pub(crate) fn take(input: &mut Input<'_>) -> Option<Self> {
+        Some(Self {
+            routes: Fingerprint(input.number()?),
+            replicas: input.number()?,
+            flushed_to: take_clock(input)?,
+            evicted_to: take_clock(input)?,
+        })
+    }
+}
+
 /// A record that KEYS reads from a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
@@ -67,6 +134,8 @@ pub(crate) enum Wanted {
     Key(u128),
     /// The page with this number.
     Page(TreeId, u64),
+    /// The partition's commit record.
+    CommitRecord,
 }
 
 pub(crate) fn encode_wanted(wanted: &[Wanted]) -> Vec<u8> {
@@ -82,6 +151,7 @@ pub(crate) fn encode_wanted(wanted: &[Wanted]) -> Vec<u8> {
                 put_varint(&mut out, tree.0);
                 put_varint(&mut out, number);
             }
+            Wanted::CommitRecord => out.push(2),
         }
     }
     out
@@ -95,6 +165,7 @@ pub(super) fn decode_wanted(bytes: &[u8], count_max: usize) -> Option<Vec<Wanted
     let wanted = Input::new(bytes).all(|input| match input.byte()? {
         0 => input.hash().map(Wanted::Key),
         1 => Some(Wanted::Page(TreeId(input.number()?), take_page_number(input)?)),
+        2 => Some(Wanted::CommitRecord),
         _ => None,
     });
     wanted.filter(|wanted| (1..=count_max).contains(&wanted.len()))

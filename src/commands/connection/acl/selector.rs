@@ -237,6 +237,7 @@ impl Selector {
             Some(Command::DynBackupKeys | Command::DynBackupVersions) => {
                 keys(self.allows_prefix(b"", Permissions::READ), 3)
             }
+            Some(Command::DynBackup) if args.len() > 1 => keys(self.allows_prefix(b"", Permissions::READ), 1),
             Some(Command::Publish | Command::SPublish) => channels(1..2, false),
             Some(Command::Subscribe | Command::SSubscribe) => channels(1..args.len(), false),
             Some(Command::PSubscribe) => channels(1..args.len(), true),

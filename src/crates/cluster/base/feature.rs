@@ -71,6 +71,8 @@ pub enum Feature {
     WriteBatches,
     /// A Paxos write may name the version that it has read, and skip the prepare phase.
     ConditionalAccepts,
+    /// Links carry the markers of a backup's cut, and members keep their views of it.
+    Cuts,
 }
 
 impl Feature {
@@ -104,7 +106,8 @@ impl Feature {
             | Self::RetainedValues
             | Self::PromiseReports
             | Self::WriteBatches
-            | Self::ConditionalAccepts => 11,
+            | Self::ConditionalAccepts
+            | Self::Cuts => 11,
         }
     }
 }

@@ -342,6 +342,24 @@ impl ReadResolver {
     }
 }
 
+/// Merges the objects that some replicas have of a key, as a read of them would. An object is empty where a replica has
+/// none. `None` if one does not decode.
+#[must_use]
+pub fn merge_replicas(objects: &[&[u8]]) -> Option<Vec<u8>> {
+    let mut merged = Vec::new();
+    if !objects.iter().all(|object| merge_into(&mut merged, object)) {
+        return None;
+    }
+    if objects.len() > 1 && has_rewrite(&merged) {
+        for object in objects.iter().filter(|object| !object.is_empty()) {
+            let mut versions = Versions::default();
+            versions.copy_from_object(ObjectView::checked_before(object));
+            merged = without_revived(&merged, &versions).unwrap_or(merged);
+        }
+    }
+    Some(merged)
+}
+
 /// Appends the versions of an object, which is empty where there is none; nothing where it does not decode.
 pub(crate) fn encode_versions(object: &[u8], out: &mut Vec<u8>) {
     match ObjectView::check(object) {

@@ -144,7 +144,7 @@ pub trait Routes {
             Feature::PurgeTimes => self.knows_ends(),
             Feature::Paxos => self.knows_claims(),
             // A driver that was written against a release may take a batch for a bad message.
-            Feature::WriteBatches | Feature::ConditionalAccepts => false,
+            Feature::WriteBatches | Feature::ConditionalAccepts | Feature::Cuts => false,
             _ => self.knows_conflicts(),
         }
     }

@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Engine};
 
 use super::{check_running, frames, replicated_partitions};
-use crate::node::view::cluster_view::MemberView;
 use crate::node::view::coverage::core_at;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
@@ -53,7 +51,7 @@ fn fallbacks(core: &CoreView) -> BTreeMap<PeerCore, Vec<u16>> {
     let view = &core.cluster.view;
     let mut fallbacks = BTreeMap::<_, Vec<_>>::new();
     for partition in replicated_partitions(core) {
-        let nodes = view.members.iter().filter(|member| may_hand_off(member)).map(|member| member.node);
+        let nodes = view.members.iter().filter(|member| member.may_have_hints()).map(|member| member.node);
         for node in nodes.filter(|node| !view.routes.owners(partition).contains(node)) {
             fallbacks.entry(core_at(view, &core.map, node, partition)).or_default().push(partition);
         }
@@ -61,16 +59,8 @@ fn fallbacks(core: &CoreView) -> BTreeMap<PeerCore, Vec<u16>> {
     fallbacks
 }
 
-fn may_hand_off(member: &MemberView) -> bool {
-    match member.role {
-        Role::Active | Role::Leaving => true,
-        Role::Joining => member.is_up,
-        Role::Removed => false,
-    }
-}
-
 /// Whether this core has hints for a node, or for a former replica: those go to all replicas.
-pub(super) fn may_hand_off_to<D: Disk>(core: &Core, engine: &Engine<D>, node: NodeId) -> bool {
+pub(in crate::shard::execution) fn may_hand_off_to<D: Disk>(core: &Core, engine: &Engine<D>, node: NodeId) -> bool {
     let view = &core.cluster.view;
     engine.hint_targets().any(|(target, count)| {
         let Some(other) = view.active().find(|it| it.node != node && it.node.raw() == target) else { return true };

@@ -69,6 +69,10 @@ pub(super) enum Purpose {
     Cart(usize),
     /// An operation on a large collection, by its number.
     Tree(usize),
+    /// A read of a backup.
+    Backup,
+    /// A command of the client with this number in a run with backups.
+    BackupClient(usize),
 }
 
 struct Pending {
@@ -184,7 +188,7 @@ impl World {
         Some(self.connect(client, node))
     }
 
-    fn disconnect(&mut self, client: usize) {
+    pub(super) fn disconnect(&mut self, client: usize) {
         let Some(connection) = self.clients.all[client].connection.take() else { return };
         self.clients.history.lose(connection.recorded);
         self.close(connection.socket);
@@ -220,6 +224,15 @@ impl World {
         if !bytes.is_empty() {
             self.send(socket, &bytes);
         }
+    }
+
+    /// Sends commands in RESP, which get so many replies.
+    pub(super) fn send_encoded(&mut self, client: usize, commands: &[u8], replies: usize, purpose: Purpose) {
+        let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
+        let text = commands[..commands.len().min(80)].escape_ascii().to_string().replace("\\r\\n", " ");
+        connection.pending.push_back(Pending { purpose, missing_replies: replies, key: None, text });
+        let socket = connection.socket;
+        self.send(socket, commands);
     }
 
     /// Schedules the bursts of a phase.
@@ -397,6 +410,8 @@ impl World {
                 self.policies.replies.push(String::from_utf8_lossy(reply).trim_end().replace("\r\n", " "))
             }
             Purpose::Probe => {}
+            Purpose::Backup => self.backups.on_reply(reply),
+            Purpose::BackupClient(number) => self.on_backup_client_reply(number, is_error),
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),

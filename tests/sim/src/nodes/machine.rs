@@ -571,7 +571,7 @@ impl World {
         let downtime = process.downtime;
         self.tell(|| format!("n{index} has stopped"));
         self.halt(index);
-        self.after(downtime, Event::Start(index));
+        self.after(downtime.max(self.shape.least_downtime), Event::Start(index));
     }
 
     /// Kills the process. With `loses_power` the disk loses unsynced writes, and peers learn of it only after the restart.
@@ -585,7 +585,7 @@ impl World {
             machine.disk.stop();
             self.close_sockets_of(index, Ending::Orderly);
         }
-        self.after(downtime, Event::Start(index));
+        self.after(downtime.max(self.shape.least_downtime), Event::Start(index));
     }
 
     /// Ends the process, and schedules no start.

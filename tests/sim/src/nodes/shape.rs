@@ -157,6 +157,8 @@ pub(super) struct Shape {
     pub has_small_pages: bool,
     /// The time between two log writes in [`TreeMode::Interval`].
     pub interval_ms: u32,
+    /// A node stays down for at least this time. That stands for the wait in `boot`, which only backups rely on.
+    pub least_downtime: Instant,
     /// One of [`LAST`].
     pub last_fault: Option<Kind>,
 }
@@ -232,6 +234,7 @@ impl Shape {
             transactions: None,
             has_small_pages: false,
             interval_ms: 200,
+            least_downtime: 0,
             last_fault: LAST
                 .into_iter()
                 .find(|kind| may_go_on && founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),

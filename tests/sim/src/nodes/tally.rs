@@ -56,6 +56,8 @@ tally! {
     cache_hits = "reads of a cache that found a value",
     evictions = "keys evicted, by each replica",
     range_runs = "runs in which ordered indexes were checked",
+    consistent_backups = "backups that were consistent",
+    failed_backups = "backups that failed, or were not consistent",
     virtual_ms = "milliseconds of virtual time",
     events = "events",
     turns = "turns of cores",

@@ -104,6 +104,14 @@ pub const WORKLOADS: &[Workload] = &[
         run: World::run_drains,
         gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was checked".to_owned()) },
     },
+    Workload {
+        flag: "backups",
+        subject: "backups beside transactions, deletes and expiries",
+        seeds: super::backups::SEEDS,
+        world: |seed, options, _| World::with_backups(seed, options),
+        run: World::run_backups,
+        gates: NodeTally::backup_gates,
+    },
 ];
 
 impl Workload {

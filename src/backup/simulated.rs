@@ -1,0 +1,140 @@
+//! Runs for the simulator: on one thread, through a connection that it provides, and into a store in memory.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use super::cluster::{self, Cluster};
+use super::contents::{self, BackedUpKey};
+use super::manifest::RunId;
+use super::run::{Run, RunMode};
+use super::store::{Fault, FaultKind, LONG_RETRY, Objects, Store};
+use super::{BackupError, schedule};
+use crate::client::{Pipeline, Reply};
+use crate::node::Node;
+
+/// A client's connection to the node that makes a run. Virtual time passes in its methods.
+pub trait BackupConnection {
+    /// The node's clock, in Unix milliseconds.
+    fn now_ms(&self) -> u64;
+
+    /// Sends commands, and returns so many replies. `None` if the connection or the node's process has ended.
+    fn exchange(&mut self, commands: &[u8], replies: usize) -> Option<Vec<u8>>;
+
+    /// Lets some time pass.
+    fn pause(&mut self, time: Duration);
+}
+
+/// The backups of a simulated cluster.
+#[derive(Default)]
+pub struct SimulatedBackups {
+    objects: Arc<MemoryObjects>,
+    last_run_ms: u64,
+}
+
+/// A run that was stored.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SimulatedRun {
+    /// Its manifest says that it is of one cut.
+    pub is_consistent: bool,
+    /// All that a restore would get.
+    pub keys: Vec<BackedUpKey>,
+}
+
+impl SimulatedBackups {
+    /// Makes a run that reads a byte in so much time, and reads it back. The error says why it has failed.
+    pub fn run(
+        &mut self,
+        node: &Node,
+        connection: &mut dyn BackupConnection,
+        time_per_byte: Duration,
+    ) -> Result<SimulatedRun, String> {
+        self.last_run_ms = connection.now_ms().max(self.last_run_ms + 1);
+        let id = RunId { began_ms: self.last_run_ms, random: 0 };
+        let store = Store::new(self.objects.clone(), "memory".into(), LONG_RETRY);
+        let partitions = node.map.partitions() as usize;
+        let run = Run::begin(&store, id, schedule::facts_of(node), partitions, RunMode::Incremental);
+        let run = run.map_err(|error| error.to_string())?;
+        let mut session = Session { node, connection, time_per_byte };
+        let worked = run.copy_all(&mut session, |pass, session| run.work(pass, session));
+        let stored = run.finish(worked, session.now_ms().max(id.began_ms)).map_err(|error| error.to_string())?;
+        let mut keys = Vec::new();
+        for partition in 0..partitions {
+            let add = |key| {
+                keys.push(key);
+                Ok::<_, BackupError>(())
+            };
+            contents::read_partition(&store, stored.manifest(), partition, add).expect("a stored run can be read");
+        }
+        assert_eq!(keys.len() as u64, stored.manifest().keys(), "a manifest counts its keys");
+        Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), keys })
+    }
+}
+
+struct Session<'a> {
+    node: &'a Node,
+    connection: &'a mut dyn BackupConnection,
+    time_per_byte: Duration,
+}
+
+impl Cluster for Session<'_> {
+    fn now_ms(&self) -> u64 {
+        self.connection.now_ms()
+    }
+
+    fn node(&self) -> &Node {
+        self.node
+    }
+
+    fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
+        cluster::retry_transient(self, |session| {
+            let replies = session.connection.exchange(pipeline.bytes(), pipeline.len());
+            let replies = replies.ok_or_else(|| BackupError::Refused("the node stops".to_owned()))?;
+            Ok(pipeline.read_replies(&mut &replies[..]).expect("a node sends valid RESP"))
+        })
+    }
+
+    fn pace(&mut self, bytes: usize) {
+        self.connection.pause(self.time_per_byte * u32::try_from(bytes).expect("a reply is short"));
+    }
+
+    fn pause(&mut self, time: Duration) {
+        self.connection.pause(time);
+    }
+}
+
+#[derive(Default)]
+struct MemoryObjects(Mutex<BTreeMap<String, Vec<u8>>>);
+
+impl MemoryObjects {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
+        self.0.lock().expect("one thread uses it")
+    }
+}
+
+impl Objects for MemoryObjects {
+    fn put(&self, name: &str, content: &[u8]) -> Result<(), Fault> {
+        self.lock().insert(name.to_owned(), content.to_vec());
+        Ok(())
+    }
+
+    fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
+        self.lock().get(name).cloned().ok_or_else(|| Fault { kind: FaultKind::Missing, text: "missing".to_owned() })
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Fault> {
+        let objects = self.lock();
+        let below = objects.iter().filter(|(name, _)| name.starts_with(directory));
+        Ok(below.map(|(name, content)| (name.clone(), content.len() as u64)).collect())
+    }
+
+    fn delete(&self, name: &str) -> Result<(), Fault> {
+        self.lock().remove(name);
+        Ok(())
+    }
+
+    fn wait(&self, _: Duration) -> Duration {
+        Duration::ZERO
+    }
+}

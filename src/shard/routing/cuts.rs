@@ -1,0 +1,229 @@
+//! DYN.BACKUP CUT: takes a cut of all keys, or renews one. The node that gets the command is the cut's *leader*.
+//!
+//! A standalone node lets its transactions end, takes the cut, and lets the next ones begin (rule TX20). A cluster pauses
+//! nothing: the leader takes the cut, and its links carry it to the members (`peers/markers.rs`). `backup/README.md` has
+//! the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{CutId, Disk};
+use annulus_net::resp::{reader, writer};
+
+use super::dispatch::{Dispatch, DispatchResult};
+use crate::bugs;
+use crate::commands::Args;
+use crate::commands::backup::wire::TakenCut;
+use crate::commands::backup::{self, NO_CUT};
+use crate::commands::survey::{self, Question, Report};
+use crate::limits::CUT_WITHIN;
+use crate::node::Phase;
+use crate::node::view::coverage::core_at;
+use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::part_reply::Expected;
+use crate::shard::execution::request::Request;
+use crate::shard::jobs::JobResult;
+use crate::shard::jobs::io::{CoreView, ErrorReply, Io, Part};
+
+const JOB: &str = "cut";
+const ATTEMPTS_MAX: u32 = 5;
+/// Transactions run for so long between two attempts.
+const RETRY_US: u64 = 1_000_000;
+/// On a standalone node, transactions wait at most so long at the first attempt. Each further attempt doubles the time: it
+/// is only needed where a transaction takes about as long.
+const FIRST_DRAIN_US: u64 = 100_000;
+const DRAIN_POLL_US: u64 = 200;
+/// More than the longest backoff of hinted handoff.
+const HINTS_US: u64 = 15_000_000;
+const HINTS_POLL_US: u64 = 100_000;
+const WITHIN_US: u64 = CUT_WITHIN.as_micros() as u64;
+/// The leader waits so long for a report. The rest of [`WITHIN_US`] is for the delays of its own event loop.
+const REPORT_US: u64 = WITHIN_US * 4 / 5;
+
+impl<D: Disk> Dispatch<'_, D> {
+    pub(super) fn route_cut(&mut self, args: Args<'_>) -> DispatchResult {
+        let io = self.core.jobs.io();
+        if let Some((cut, released)) = backup::renewal(args)? {
+            self.spawn("cut renewal", renew(io, cut, released));
+        } else if self.core.jobs.count(JOB) > 0 {
+            return Err("BUSY this core is taking another cut".into());
+        } else {
+            let random = self.core.next_random() as u16;
+            self.spawn(JOB, take(io, random));
+        }
+        self.requester.replies.exempt_last_from_timing();
+        Ok(())
+    }
+}
+
+fn no_cut(why: &str) -> ErrorReply {
+    format!("{NO_CUT} {why}").into()
+}
+
+async fn take(io: Io, random: u16) -> JobResult {
+    let is_standalone = io.view().cluster.is_standalone();
+    if !is_standalone && !io.view().cluster.view.routes.supports(Feature::Cuts) {
+        return Err(no_cut("the upgrade to version 0.4 is not finalized"));
+    }
+    let members = if is_standalone { BTreeSet::new() } else { members_without_hints(&io).await? };
+    for attempt in 0..ATTEMPTS_MAX {
+        if attempt > 0 {
+            sleep(&io, RETRY_US).await?;
+        }
+        let cut = if is_standalone {
+            let node = &io.view().node;
+            node.transaction_gate.close(1);
+            let cut = take_when_drained(&io, FIRST_DRAIN_US << attempt, random).await;
+            node.transaction_gate.end_part();
+            cut?
+        } else {
+            take_with(&io, &members, random).await?
+        };
+        if let Some(cut) = cut {
+            let mut reply = Vec::new();
+            writer::bulk(&mut reply, &cut.encode());
+            return Ok(reply);
+        }
+    }
+    Err(no_cut(if is_standalone {
+        "transactions, a FLUSHALL or a snapshot did not end in time"
+    } else {
+        "this node is too busy to ask the members in time"
+    }))
+}
+
+/// Fails if the node shuts down.
+async fn sleep(io: &Io, time_us: u64) -> Result<(), ErrorReply> {
+    io.until(io.view().now_us() + time_us, pending::<()>()).await;
+    if io.view().node.phase() == Phase::Draining { Err(no_cut("the node stops")) } else { Ok(()) }
+}
+
+/// Takes this node's cut. No member counts yet.
+fn begin(core: &CoreView, random: u16) -> TakenCut {
+    let id = core.node.backups.cuts.begin(core.unix_ms, random);
+    TakenCut { id, unix_ms: core.unix_ms, flushed_to: core.cluster.view.dead, members: Vec::new() }
+}
+
+/// Takes the cut of a standalone node, whose gate the caller has closed.
+async fn take_when_drained(io: &Io, time_max_us: u64, random: u16) -> Result<Option<TakenCut>, ErrorReply> {
+    let deadline_us = io.view().now_us() + time_max_us;
+    while !io.view().node.transaction_gate.is_empty() && !bugs::CUT_SPLITS_TRANSACTION.is_on() {
+        if io.view().now_us() >= deadline_us {
+            return Ok(None);
+        }
+        sleep(io, DRAIN_POLL_US).await?;
+    }
+    let core = io.view();
+    let node = &core.node;
+    let cut = begin(&core, random);
+    // A FLUSHALL that has ended by now has cost a core its view, unless it came before the cut on all.
+    let has_gate_alone = node.transaction_gate.parts() == 1 || bugs::CUT_SPLITS_FLUSH.is_on();
+    // A later join costs the cores their views too.
+    let is_valid = has_gate_alone && node.view.get().is_standalone();
+    if is_valid && node.backups.cut_lease.confirm(&node.backups.cuts, cut.id, core.now_us()) {
+        return Ok(Some(TakenCut { members: vec![core.cluster.view.own], ..cut }));
+    }
+    node.backups.cuts.end(cut.id);
+    Ok(None)
+}
+
+/// Takes the cut of a cluster, and counts those of some members that confirm their views in time (rule BK3).
+async fn take_with(io: &Io, members: &BTreeSet<NodeId>, random: u16) -> Result<Option<TakenCut>, ErrorReply> {
+    let core = io.view();
+    let mut cut = begin(&core, random);
+    let cores = members.iter().map(|node| linked_core(&core, *node));
+    for (peer, report) in ask(io, cores, Question::ConfirmCut { cut: cut.id.number() }).await {
+        if matches!(report, Report::Cut(true)) {
+            cut.members.push(peer.node);
+        }
+    }
+    // The time of an iteration may be older than the replies that it handles.
+    sleep(io, 1).await?;
+    Ok((io.view().now_us() - core.now_us() <= WITHIN_US).then_some(cut))
+}
+
+/// Waits until the hints that exist now are handed off (rule BK5). Returns the reachable members for which none is left. A
+/// core that does not answer counts as down.
+async fn members_without_hints(io: &Io) -> Result<BTreeSet<NodeId>, ErrorReply> {
+    let core = io.view();
+    let view = &core.cluster.view;
+    let mut members: BTreeSet<NodeId> = reachable_members(&core).collect();
+    let holders = view.members.iter().filter(|member| member.may_have_hints());
+    // Without a fallback, only replicas count for a quorum.
+    if holders.clone().count() <= view.copies || bugs::CUT_IGNORES_HINTS.is_on() {
+        return Ok(members);
+    }
+    let partitions = (0..core.map.partitions()).flat_map(u16::try_from);
+    let cores = holders.flat_map(|holder| partitions.clone().map(|it| core_at(view, &core.map, holder.node, it)));
+    // For each core, the members for which it has had hints in all its reports; `None` before the first.
+    let mut awaited: BTreeMap<PeerCore, Option<BTreeSet<NodeId>>> = cores.map(|peer| (peer, None)).collect();
+    loop {
+        let asked = awaited.keys().copied().filter(|peer| members.contains(&peer.node));
+        for (peer, report) in ask(io, asked, Question::Hints).await {
+            if let (Report::Hints(reported), Some(targets)) = (report, awaited.get_mut(&peer)) {
+                targets.get_or_insert_with(|| members.clone()).retain(|node| reported.contains(&node.raw()));
+            }
+        }
+        let still_reachable: BTreeSet<NodeId> = reachable_members(&io.view()).collect();
+        members.retain(|node| still_reachable.contains(node));
+        awaited.retain(|_, targets| targets.as_ref().is_none_or(|targets| !targets.is_disjoint(&members)));
+        let can_progress = awaited.keys().any(|peer| members.contains(&peer.node));
+        if !can_progress || io.view().now_us() >= core.now_us() + HINTS_US {
+            members.retain(|node| !awaited.values().flatten().any(|targets| targets.contains(node)));
+            return Ok(members);
+        }
+        sleep(io, HINTS_POLL_US).await?;
+    }
+}
+
+/// Tells the members that a cut is still being read. No reply is awaited: a member that misses all renewals for a minute
+/// drops its view.
+async fn renew(io: Io, cut: CutId, released: u32) -> JobResult {
+    let core = io.view();
+    let question = Question::RenewCut { cut: cut.number(), released };
+    for node in reachable_members(&core) {
+        drop(io.send(part_for(&core, linked_core(&core, node), question)));
+    }
+    let mut reply = Vec::new();
+    writer::simple(&mut reply, "OK");
+    Ok(reply)
+}
+
+/// This node, and the members that are up and keep views.
+fn reachable_members(core: &CoreView) -> impl Iterator<Item = NodeId> {
+    let view = &core.cluster.view;
+    let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
+    let others = others.map(|member| member.node).filter(|node| view.routes.supports_with(*node, Feature::Cuts));
+    others.chain([view.own])
+}
+
+/// A core of a node that shares a partition with this one, and so has a link to it.
+fn linked_core(core: &CoreView, node: NodeId) -> PeerCore {
+    let partition = u16::try_from(core.map.owned(core.number).start).expect("at most 16384 partitions");
+    core_at(&core.cluster.view, &core.map, node, partition)
+}
+
+fn part_for(core: &CoreView, peer: PeerCore, question: Question) -> Part {
+    let row = survey::report_row();
+    let question = serde_json::to_vec(&question).expect("a question has only plain values");
+    let args = [row.name.as_bytes(), &question, b""];
+    Part::at(core, peer, &Request::internal(row, &args), Expected::Key).with_deadline(core.now_us() + REPORT_US)
+}
+
+/// Asks some cores at once, and returns the reports that come in time.
+async fn ask(io: &Io, cores: impl Iterator<Item = PeerCore>, question: Question) -> Vec<(PeerCore, Report)> {
+    let core = io.view();
+    let replies: Vec<_> = cores.map(|peer| (peer, io.send(part_for(&core, peer, question)))).collect();
+    let mut reports = Vec::new();
+    for (peer, reply) in replies {
+        if let Some(reply) = io.until(core.now_us() + REPORT_US, reply).await
+            && let Some(report) = reader::read_bulk(&reply).and_then(|json| serde_json::from_slice(json).ok())
+        {
+            reports.push((peer, report));
+        }
+    }
+    reports
+}
