@@ -14,5 +14,9 @@ pub(crate) const VIEW_OUTLASTS_FLUSH: Bug = Bug::new("view-outlasts-flush");
 /// Tombstone GC does not wait for the view of a cut, so a stale replica's view brings a deleted value back.
 pub(crate) const GC_PASSES_VIEW: Bug = Bug::new("gc-passes-view");
 
+/// A list of changed keys is read although it was lost, so a delta lacks keys.
+pub(crate) const LOST_CHANGES_COUNT: Bug = Bug::new("lost-changes-count");
+
 /// The deliberate bugs of this crate that are no variants of `Mutation`.
-pub const DELIBERATE_BUGS: &[Bug] = &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, GC_PASSES_VIEW];
+pub const DELIBERATE_BUGS: &[Bug] =
+    &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, GC_PASSES_VIEW, LOST_CHANGES_COUNT];

@@ -18,7 +18,7 @@ use crate::admission::Admission;
 use crate::base::slab::Slab;
 use crate::compaction::{Compaction, Pacing, Received, TakeError};
 use crate::config::{Config, Durability};
-use crate::cut::{CutView, Cuts, ViewLost};
+use crate::cut::{Cuts, ViewLost, Views};
 use crate::disk::{Completion, Disk, OperationId};
 use crate::eviction::Eviction;
 use crate::gc::GcState;
@@ -118,7 +118,7 @@ pub struct Engine<D: Disk> {
     pub(crate) scrub: Scrub<D::File>,
     pub(crate) damage: Damage,
     pub(crate) snapshots: Snapshots<D::File>,
-    pub(crate) view: CutView<D::File>,
+    pub(crate) views: Views<D::File>,
     pub(crate) reads: Slab<Reading<D::File>>,
     /// The bytes of their records.
     pub(crate) reading_bytes: usize,
@@ -170,7 +170,7 @@ impl<D: Disk> Engine<D> {
             scrub: Scrub::new(config.now_unix_ms),
             damage: Damage::default(),
             snapshots: Snapshots::new(),
-            view: CutView::new(Arc::new(Cuts::new(0))),
+            views: Views::new(Arc::new(Cuts::new(0))),
             reads: Slab::new(),
             reading_bytes: 0,
             events: VecDeque::new(),
@@ -334,7 +334,7 @@ impl<D: Disk> Engine<D> {
     /// above this store's clock.
     pub fn join_others(&mut self) {
         self.enter_durable();
-        self.view.lose(ViewLost::Joined);
+        self.views.lose(ViewLost::Joined);
         self.config.is_alone = false;
         // A later write must not cover the dots of another node whose clock is behind.
         self.dots.context_floor = Clock::ZERO;

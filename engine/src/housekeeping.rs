@@ -89,7 +89,7 @@ impl<D: Disk> Engine<D> {
         self.expire_some(missed.max(EXPIRIES_PER_ITERATION));
         self.admission.tick(self.now_us, now_ms);
         self.tend_ordered_indexes();
-        self.tick_view();
+        self.tick_views();
         if self.is_memory() {
             self.evict_on_tick();
             return self.release_transfers();
@@ -261,7 +261,7 @@ impl<D: Disk> Engine<D> {
                 segment.live == 0 && segment.state == SegmentState::Passed,
                 "nothing counts in a segment that is reused"
             );
-            let is_kept_by_view = self.view.keeps_segment(file, segment.sequence);
+            let is_kept_by_view = self.views.keeps_segment(file, segment.sequence);
             self.wal.instances[instance].passed.pop_front();
             let is_within_budget = self.is_log_within_budget(instance);
             let log = &mut self.wal.instances[instance];

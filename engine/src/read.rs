@@ -330,7 +330,7 @@ impl<D: Disk> Engine<D> {
             return false;
         }
         let is_file_gone = self.file_use(plan.partition, plan.file) != Some(plan.file_use);
-        let removed_file = if is_file_gone { self.view.kept_file(plan).cloned() } else { None };
+        let removed_file = if is_file_gone { self.views.kept_file(plan).cloned() } else { None };
         let is_of_removed_file = removed_file.is_some();
         let plan = if is_file_gone && !is_of_removed_file { self.current_plan(plan) } else { Some(plan.clone()) };
         let Some(plan) = plan else {

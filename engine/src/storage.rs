@@ -306,7 +306,7 @@ impl<D: Disk> Engine<D> {
     pub fn drop_partition(&mut self, partition: u16) {
         assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
-        self.view.lose_partition(partition);
+        self.views.lose_partition(partition);
         self.drop_entries(partition, |_| true);
         self.gc.set_horizon(partition, Clock::ZERO);
         if !self.is_memory() {

@@ -209,7 +209,7 @@ impl<D: Disk> Engine<D> {
             check: SpaceCheck::Required,
             original: None,
         };
-        self.view.lose(ViewLost::FlushAll);
+        self.views.lose(ViewLost::FlushAll);
         if self.is_memory() {
             self.keydir.index.clear();
             self.keydir.side.clear();

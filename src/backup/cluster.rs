@@ -26,11 +26,9 @@ pub(super) fn replica_error(reply: String) -> BackupError {
     if is_transient(&reply) { BackupError::Read(reply) } else { BackupError::Key(reply) }
 }
 
-pub(crate) trait Cluster {
+/// A connection to some node. It is all that the reader of a cut needs.
+pub(crate) trait Client {
     fn now_ms(&self) -> u64;
-
-    /// The node that makes the run.
-    fn node(&self) -> &Node;
 
     /// Sends a pipeline, and returns all its replies. The commands change no data, so they may be repeated.
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError>;
@@ -38,15 +36,20 @@ pub(crate) trait Cluster {
     /// Waits until the rate allows so many more bytes.
     fn pace(&mut self, bytes: usize);
 
-    /// Closes a connection that would otherwise idle for long. The next request opens another.
-    fn disconnect(&mut self) {}
-
     /// Waits before something is tried again.
     fn pause(&mut self, time: Duration);
 }
 
+/// A connection to the node that makes a run.
+pub(crate) trait Cluster: Client {
+    fn node(&self) -> &Node;
+
+    /// Closes a connection that would otherwise idle for long. The next request opens another.
+    fn disconnect(&mut self) {}
+}
+
 /// Repeats an exchange a few times while some reply is a transient error.
-pub(super) fn retry_transient<C: Cluster>(
+pub(super) fn retry_transient<C: Client>(
     cluster: &mut C,
     exchange: impl Fn(&mut C) -> Result<Vec<Reply>, BackupError>,
 ) -> Result<Vec<Reply>, BackupError> {
@@ -109,7 +112,7 @@ impl KeyReads {
     }
 
     /// Returns each key's content, and the bytes of all.
-    pub(super) fn send(self, cluster: &mut dyn Cluster) -> Result<(Vec<KeyRead>, usize), BackupError> {
+    pub(super) fn send(self, cluster: &mut dyn Client) -> Result<(Vec<KeyRead>, usize), BackupError> {
         let (mut dumps, mut bytes, mut positions) = (Vec::new(), 0, self.dumps.iter().peekable());
         for (position, reply) in cluster.ask(&self.pipeline)?.into_iter().enumerate() {
             match (reply, positions.next_if_eq(&&position)) {

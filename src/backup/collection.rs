@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use annulus_object::value::tree::{PageId, TreeId, TreeVersion};
 
 use super::BackupError;
-use super::cluster::{self, Cluster, KeyReads};
+use super::cluster::{self, Client, KeyReads};
 use super::layer::{EntryId, KeyContent, LayerWriter};
 use super::partition::READ_BYTES_MIN;
 use crate::commands::backup::PAGE_BYTES_MAX;
@@ -69,7 +69,7 @@ pub(super) trait PageReader {
     /// Reads the pages that have changed after a version, and those with some numbers. Also returns the reply's size.
     fn read(
         &mut self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         since: TreeVersion,
         numbers: Vec<u64>,
     ) -> Result<(Option<Dump>, usize), BackupError>;
@@ -84,7 +84,7 @@ pub(super) struct LiveKey<'a> {
 impl PageReader for LiveKey<'_> {
     fn read(
         &mut self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         since: TreeVersion,
         numbers: Vec<u64>,
     ) -> Result<(Option<Dump>, usize), BackupError> {
@@ -97,7 +97,7 @@ impl PageReader for LiveKey<'_> {
 
 /// Writes a key, given its first DUMP. Returns whether it exists.
 pub(super) fn write_key(
-    cluster: &mut dyn Cluster,
+    cluster: &mut dyn Client,
     pages: &mut dyn PageReader,
     key: &CopiedKey<'_>,
     mut dump: Option<Dump>,
@@ -209,7 +209,7 @@ impl TreeCopy {
     /// Asks for pages, with their ancestors. The rate counts only these: a pause for the changed ones would let more change.
     fn step(
         &mut self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         pages: &mut dyn PageReader,
         asked: &BTreeSet<u64>,
     ) -> Result<Option<Dump>, BackupError> {

@@ -5,15 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::placement::route::Routes;
 use annulus_cluster::transaction::decision::{self, Outcome};
+use annulus_engine::CutId;
 use annulus_object::Clock;
 use annulus_object::value::transaction::{BatchId, CommitRecord, Image};
 
 use super::BackupError;
-use super::cluster::{self, Cluster};
+use super::cluster::{self, Client};
 use crate::bugs;
 use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::{self, Input, ReplicaAtCut, TakenCut, Wanted};
@@ -41,9 +42,11 @@ struct Progress {
     commit_records: BTreeMap<u16, CommitRecord>,
 }
 
-/// One replica's state of a key or a page. Both parts are empty if it had none.
+/// One replica's state of a key or a page. Its name and its object are empty if it had none.
 pub(super) struct StoredObject {
     pub(super) name: Vec<u8>,
+    /// In its keyspace, the last write wins.
+    pub(super) is_lww: bool,
     pub(super) object: Vec<u8>,
 }
 
@@ -52,6 +55,14 @@ pub(super) struct ReplicaRead {
     pub(super) replica: ReplicaAtCut,
     /// The first of the objects that were wanted: at least one, and fewer than all if they are large.
     pub(super) objects: Vec<StoredObject>,
+}
+
+/// The replicas from which a partition is read.
+#[derive(Debug, Clone)]
+pub(super) struct Majority {
+    pub(super) nodes: Vec<NodeId>,
+    /// Their highest eviction horizon before the first key was read.
+    pub(super) evicted_to: Clock,
 }
 
 /// Why a replica has not answered a read of the cut.
@@ -73,7 +84,7 @@ impl From<Unanswered> for BackupError {
 
 impl Cut {
     /// Takes a cut. The inner error says why there is none.
-    pub(super) fn take(cluster: &mut dyn Cluster) -> Result<Result<Self, String>, BackupError> {
+    pub(super) fn take(cluster: &mut dyn Client) -> Result<Result<Self, String>, BackupError> {
         match cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT"]))?.remove(0) {
             Reply::Error(why) => Ok(Err(why.strip_prefix(NO_CUT).unwrap_or(&why).trim_start().to_owned())),
             reply => {
@@ -83,6 +94,14 @@ impl Cut {
                 Ok(Ok(Self { taken, progress: Mutex::new(progress) }))
             }
         }
+    }
+
+    pub(super) fn id(&self) -> CutId {
+        self.taken.id
+    }
+
+    pub(super) fn partitions(&self) -> usize {
+        self.taken.replicas.len()
     }
 
     pub(super) fn unix_ms(&self) -> u64 {
@@ -108,31 +127,32 @@ impl Cut {
         }
     }
 
-    /// Lets the members drop their views.
-    pub(super) fn end(&self, cluster: &mut dyn Cluster) {
-        self.renew(cluster, u32::MAX);
+    /// Lets the members drop their views. For some time they go on listing the keys that change.
+    pub(super) fn end(&self, cluster: &mut dyn Client, changes_for: Duration) {
+        self.tell(cluster, b"END", changes_for.as_secs());
     }
 
-    fn maybe_renew(&self, cluster: &mut dyn Cluster) {
+    /// Call it at least once a second while the cut is needed.
+    pub(super) fn maybe_renew(&self, cluster: &mut dyn Client) {
         let mut progress = self.progress();
         if cluster.now_ms().abs_diff(progress.renewed_ms) >= RENEW_EVERY_MS {
             progress.renewed_ms = cluster.now_ms();
             let released = progress.released;
             drop(progress);
-            self.renew(cluster, released);
+            self.tell(cluster, b"RENEW", released.into());
         }
     }
 
-    fn renew(&self, cluster: &mut dyn Cluster, released: u32) {
-        let (id, released) = (self.taken.id.to_string(), released.to_string());
-        // Without it the views only stay for a minute.
-        let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), released.as_bytes()]));
+    fn tell(&self, cluster: &mut dyn Client, verb: &[u8], count: u64) {
+        let (id, count) = (self.taken.id.to_string(), count.to_string());
+        // A member that hears nothing keeps its view for a minute.
+        let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), verb, count.as_bytes()]));
     }
 
     /// Sends VERSIONS or KEYS to a replica's view.
     fn ask(
         &self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         subcommand: &[u8],
         (node, partition): (NodeId, u16),
         argument: &[u8],
@@ -161,7 +181,7 @@ impl Cut {
     /// One step of the versions that a replica had.
     pub(super) fn versions(
         &self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         replica: (NodeId, u16),
         cursor: &[u8],
     ) -> Result<Vec<u8>, BackupError> {
@@ -171,7 +191,7 @@ impl Cut {
     /// The objects that a replica had.
     pub(super) fn read(
         &self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         replica: (NodeId, u16),
         wanted: &[Wanted],
     ) -> Result<ReplicaRead, BackupError> {
@@ -180,7 +200,7 @@ impl Cut {
 
     fn try_read(
         &self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         replica: (NodeId, u16),
         wanted: &[Wanted],
     ) -> Result<ReplicaRead, Unanswered> {
@@ -188,7 +208,9 @@ impl Cut {
         let reply = self.ask(cluster, b"KEYS", replica, &wire::encode_wanted(wanted))?;
         let mut input = Input::new(&reply);
         let replica = ReplicaAtCut::take(&mut input);
-        let objects = input.all(|it| Some(StoredObject { name: it.bytes()?.to_vec(), object: it.bytes()?.to_vec() }));
+        let objects = input.all(|it| {
+            Some(StoredObject { name: it.bytes()?.to_vec(), is_lww: it.byte()? != 0, object: it.bytes()?.to_vec() })
+        });
         match (replica, objects) {
             (Some(replica), Some(objects)) if (1..=wanted.len()).contains(&objects.len()) => {
                 Ok(ReplicaRead { replica, objects })
@@ -198,15 +220,13 @@ impl Cut {
     }
 
     /// The replicas that may have a view of a partition, in the order in which an attempt asks them.
-    fn candidates(&self, cluster: &dyn Cluster, partition: u16, attempt: usize) -> Vec<NodeId> {
-        let view = cluster.node().view.get();
-        let mut nodes = if view.is_standalone() { vec![view.own] } else { view.routes.owners(partition).to_vec() };
-        nodes.retain(|node| self.taken.members.contains(node));
-        nodes.sort_by_key(|node| (*node != view.own, view.routes.is_demoted(*node)));
+    fn candidates(&self, partition: u16, attempt: usize) -> Vec<NodeId> {
+        let mut nodes = self.taken.replicas[usize::from(partition)].clone();
+        nodes.sort_by_key(|node| *node != self.taken.nearest);
         let turns = attempt % nodes.len().max(1);
         nodes.rotate_left(turns);
         let progress = self.progress();
-        nodes.sort_by_key(|node| (*node != view.own && !view.routes.is_up(*node), progress.failing.contains(node)));
+        nodes.sort_by_key(|node| progress.failing.contains(node));
         nodes
     }
 
@@ -214,14 +234,14 @@ impl Cut {
     /// from them. [`BackupError::Refused`] means that the cut is lost.
     pub(super) fn majority(
         &self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         partition: u16,
         attempt: usize,
-    ) -> Result<Vec<NodeId>, BackupError> {
+    ) -> Result<Majority, BackupError> {
         let mut by_routes = BTreeMap::<_, Vec<(NodeId, ReplicaRead)>>::new();
         let mut why_lost = format!("too few replicas of partition {partition} have taken the cut with the same routes");
         let mut failure = None;
-        for node in self.candidates(cluster, partition, attempt) {
+        for node in self.candidates(partition, attempt) {
             match self.try_read(cluster, (node, partition), &[Wanted::CommitRecord]) {
                 Ok(read) if read.replica.flushed_to != self.flushed_to() => {
                     "a FLUSHALL has run".clone_into(&mut why_lost)
@@ -233,7 +253,11 @@ impl Cut {
                     if agreeing.len() >= needed {
                         let record = self.commit_record_in(agreeing.iter().map(|(_, read)| read), cluster.now_ms())?;
                         self.progress().commit_records.entry(partition).or_insert(record);
-                        return Ok(agreeing.iter().map(|(node, _)| *node).collect());
+                        let horizons = agreeing.iter().map(|(_, read)| read.replica.evicted_to);
+                        return Ok(Majority {
+                            nodes: agreeing.iter().map(|(node, _)| *node).collect(),
+                            evicted_to: horizons.fold(Clock::ZERO, Clock::max),
+                        });
                     }
                 }
                 Err(Unanswered::NoView(why)) => why_lost = why,
@@ -268,7 +292,7 @@ impl Cut {
     }
 
     /// The image that a batch's intents stand for: the one that a recovery from the cut would choose.
-    pub(super) fn image_of(&self, cluster: &mut dyn Cluster, batch: BatchId) -> Result<Image, BackupError> {
+    pub(super) fn image_of(&self, cluster: &mut dyn Client, batch: BatchId) -> Result<Image, BackupError> {
         if bugs::CUT_ABORTS_INTENTS.is_on() {
             return Ok(Image::Before);
         } else if bugs::CUT_COMMITS_INTENTS.is_on() {

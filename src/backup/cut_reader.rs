@@ -7,14 +7,13 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::placement::route::Routes;
 use annulus_object::value::field_expiry::key_expiry_ms;
 use annulus_object::value::transaction::Intent;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, Tree, TreeVersion};
 use annulus_object::{Clock, ObjectView, lww};
 
 use super::BackupError;
-use super::cluster::{self, Cluster};
+use super::cluster::{self, Client};
 use super::collection::{self, CopiedKey, PageReader};
 use super::cut::{Cut, StoredObject};
 use super::layer::{EntryId, KeyContent, LayerWriter, UNCERTAIN};
@@ -43,6 +42,7 @@ pub(super) struct CutReader<'a> {
 pub(super) struct MergedKey {
     /// Its stored name; empty if no replica has it.
     name: Vec<u8>,
+    is_lww: bool,
     object: Vec<u8>,
     evicted_to: Clock,
 }
@@ -74,7 +74,7 @@ impl<'a> CutReader<'a> {
     /// which all have listed the same versions.
     pub(super) fn read_keys(
         self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         keys: &[(EntryId, u64)],
     ) -> Result<Vec<MergedKey>, BackupError> {
         let is_disputed = keys.iter().any(|(_, fingerprint)| *fingerprint == UNCERTAIN);
@@ -91,8 +91,9 @@ impl<'a> CutReader<'a> {
             let copies = reads.iter().map(|read| &read.objects[position]);
             let objects: Vec<&[u8]> = copies.clone().map(|copy| &copy.object[..]).collect();
             let object = annulus_cluster::merge_replicas(&objects).ok_or_else(BackupError::unexpected_reply)?;
-            let name = copies.map(|copy| &copy.name).find(|name| !name.is_empty()).cloned().unwrap_or_default();
-            Ok(MergedKey { name, object, evicted_to })
+            let named = copies.clone().find(|copy| !copy.name.is_empty());
+            let name = named.map(|copy| copy.name.clone()).unwrap_or_default();
+            Ok(MergedKey { name, is_lww: named.is_some_and(|copy| copy.is_lww), object, evicted_to })
         };
         (0..wanted.len()).map(merge).collect()
     }
@@ -100,7 +101,7 @@ impl<'a> CutReader<'a> {
     /// Writes a key with its fingerprint into a layer. Returns whether it exists.
     pub(super) fn write_key(
         self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         (id, fingerprint): (EntryId, u64),
         merged: &MergedKey,
         writer: &mut LayerWriter<'_>,
@@ -124,17 +125,17 @@ impl<'a> CutReader<'a> {
     }
 
     /// The object that a command would get: without an intent, and without the values that were removed or have lost.
-    fn resolve(self, cluster: &mut dyn Cluster, key: &MergedKey) -> Result<Vec<u8>, BackupError> {
+    fn resolve(self, cluster: &mut dyn Client, key: &MergedKey) -> Result<Vec<u8>, BackupError> {
         let mut object = Cow::Borrowed(&key.object[..]);
         if let Some((dot, intent)) = Intent::find(&key.object) {
-            if u32::from(intent.batch().partition()) >= cluster.node().map.partitions() {
+            if usize::from(intent.batch().partition()) >= self.cut.partitions() {
                 return Err(cluster::key_error(&key.name, "its intent names no partition"));
             }
             object = intent.resolve(&key.object, dot, self.cut.image_of(cluster, intent.batch())?).into();
         }
         let object = without_removed(&object, key.evicted_to, self.cut.flushed_to());
         let has_siblings = !object.is_empty() && ObjectView::checked_before(&object).only_sibling().is_none();
-        if has_siblings && cluster.node().view.get().routes.keyspaces().policy(&key.name).is_lww() {
+        if has_siblings && key.is_lww {
             return Ok(lww::without_losers(object).into_owned());
         }
         Ok(object.into_owned())
@@ -170,12 +171,12 @@ impl<'a> CutReader<'a> {
 
 impl StoredTree<'_> {
     /// The dump of its top node.
-    fn top(&mut self, cluster: &mut dyn Cluster) -> Result<Dump, BackupError> {
+    fn top(&mut self, cluster: &mut dyn Client) -> Result<Dump, BackupError> {
         self.load(cluster, &self.tree.missing_segments())?;
         self.dump(cluster, &PageDump::new(TreeVersion::MAX, Vec::new(), self.expires_at_ms))
     }
 
-    fn dump(&mut self, cluster: &mut dyn Cluster, pages: &PageDump) -> Result<Dump, BackupError> {
+    fn dump(&mut self, cluster: &mut dyn Client, pages: &PageDump) -> Result<Dump, BackupError> {
         if self.tree.page_bytes() > LOADED_BYTES_MAX {
             self.tree.unload_pages(usize::MAX);
         }
@@ -188,7 +189,7 @@ impl StoredTree<'_> {
     }
 
     /// Supplies pages from the redo log, or else from the first replica whose copy fits the root.
-    fn load(&mut self, cluster: &mut dyn Cluster, pages: &[PageId]) -> Result<(), BackupError> {
+    fn load(&mut self, cluster: &mut dyn Client, pages: &[PageId]) -> Result<(), BackupError> {
         let mut lacking: Vec<PageId> =
             pages.iter().copied().filter(|it| self.tree.supply(*it, None).is_err()).collect();
         for node in self.reader.replicas {
@@ -203,7 +204,7 @@ impl StoredTree<'_> {
     /// Returns the pages that this replica could not supply.
     fn load_from(
         &mut self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         node: NodeId,
         mut pages: &[PageId],
     ) -> Result<Vec<PageId>, BackupError> {
@@ -226,7 +227,7 @@ impl StoredTree<'_> {
 impl PageReader for StoredTree<'_> {
     fn read(
         &mut self,
-        cluster: &mut dyn Cluster,
+        cluster: &mut dyn Client,
         since: TreeVersion,
         numbers: Vec<u64>,
     ) -> Result<(Option<Dump>, usize), BackupError> {

@@ -10,9 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_object::Clock;
 
 use super::BackupError;
-use super::cluster::{self, Cluster, KeyReads};
+use super::cluster::{self, Client, Cluster, KeyReads};
 use super::collection::{self, CopiedKey, LiveKey};
 use super::contents::Damage;
 use super::cut::Cut;
@@ -46,9 +47,19 @@ struct Listed {
     holders: u8,
 }
 
+/// How a partition was read at a cut. A delta that builds on that run reads it in the same way (rule BK9).
+#[derive(Debug, Clone)]
+pub(super) struct Source {
+    pub(super) replicas: Vec<NodeId>,
+    /// Their highest eviction horizon before the first key was read.
+    pub(super) evicted_to: Clock,
+    /// The keys that had an intent, and so may get another value without a write.
+    pub(super) intents: Vec<EntryId>,
+}
+
 /// One attempt to back a partition up.
 pub(super) struct PartitionCopy<'a> {
-    cluster: &'a mut dyn Cluster,
+    cluster: &'a mut dyn Client,
     partition: u16,
     replicas: Vec<NodeId>,
     /// Without one it reads each key as it is now.
@@ -56,8 +67,9 @@ pub(super) struct PartitionCopy<'a> {
     attempt: usize,
     /// The listed keys that the backup does not have.
     absent: usize,
-    /// It has read a key that the next run must read again, even if the versions stay the same.
-    has_intent: bool,
+    evicted_to: Clock,
+    /// The keys that the next run must read again, even if their versions stay the same.
+    intents: Vec<EntryId>,
     /// The keys whose record some replica could not read, with its error.
     damaged: BTreeMap<EntryId, String>,
     skipped: BTreeSet<EntryId>,
@@ -95,28 +107,45 @@ fn read_below(
 }
 
 impl<'a> PartitionCopy<'a> {
-    pub(super) fn new(
-        cluster: &'a mut dyn Cluster,
+    /// It reads a majority of the partition's replicas as they are now.
+    pub(super) fn live(cluster: &'a mut dyn Cluster, partition: u16, attempt: usize) -> Result<Self, BackupError> {
+        let replicas = cluster::majority(&cluster.node().view.get(), partition, attempt)?;
+        Ok(Self::new(cluster, partition, replicas, attempt, None))
+    }
+
+    pub(super) fn at_cut(
+        cluster: &'a mut dyn Client,
         partition: u16,
         attempt: usize,
-        cut: Option<&'a Cut>,
+        cut: &'a Cut,
     ) -> Result<Self, BackupError> {
-        let replicas = match cut {
-            Some(cut) => cut.majority(cluster, partition, attempt)?,
-            None => cluster::majority(&cluster.node().view.get(), partition, attempt)?,
-        };
+        let majority = cut.majority(cluster, partition, attempt)?;
         Ok(Self {
+            evicted_to: majority.evicted_to,
+            ..Self::new(cluster, partition, majority.nodes, attempt, Some(cut))
+        })
+    }
+
+    fn new(
+        cluster: &'a mut dyn Client,
+        partition: u16,
+        replicas: Vec<NodeId>,
+        attempt: usize,
+        cut: Option<&'a Cut>,
+    ) -> Self {
+        Self {
             cluster,
             partition,
             replicas,
             cut,
             attempt,
             absent: 0,
-            has_intent: false,
+            evicted_to: Clock::ZERO,
+            intents: Vec::new(),
             damaged: BTreeMap::new(),
             skipped: BTreeSet::new(),
             unreadable: UnreadableKeys::default(),
-        })
+        }
     }
 
     pub(super) fn shares_version_with(mut self, store: &Store, backup: &PartitionBackup) -> Result<bool, BackupError> {
@@ -130,6 +159,17 @@ impl<'a> PartitionCopy<'a> {
 
     pub(super) fn run(
         mut self,
+        store: &Store,
+        layer: Layer,
+        last: &PartitionBackup,
+        mode: RunMode,
+    ) -> Result<(PartitionBackup, Source), BackupError> {
+        let backup = self.write_layer(store, layer, last, mode)?;
+        Ok((backup, Source { replicas: self.replicas, evicted_to: self.evicted_to, intents: self.intents }))
+    }
+
+    fn write_layer(
+        &mut self,
         store: &Store,
         layer: Layer,
         last: &PartitionBackup,
@@ -162,9 +202,14 @@ impl<'a> PartitionCopy<'a> {
         self.absent += self.skipped.iter().filter(|key| !writer.contains(**key)).count();
         let mut layers = last.layers[..kept].to_vec();
         layers.extend(writer.finish()?.map(|bytes| (layer.run, bytes)));
-        let is_settled = is_certain && !self.has_intent && self.absent == 0 && self.unreadable.is_empty();
+        let is_settled = is_certain && self.intents.is_empty() && self.absent == 0 && self.unreadable.is_empty();
         let digest = if is_settled { digest } else { 0 };
-        Ok(PartitionBackup { keys: (listed.len() - self.absent) as u64, digest, layers, unreadable: self.unreadable })
+        Ok(PartitionBackup {
+            keys: (listed.len() - self.absent) as u64,
+            digest,
+            layers,
+            unreadable: self.unreadable.clone(),
+        })
     }
 
     /// Copies the last good versions of the skipped keys out of the layers that the new one replaces.
@@ -370,7 +415,9 @@ impl<'a> PartitionCopy<'a> {
                 (merged, _) => merged?,
             };
             for (&(id, fingerprint), key) in keys.iter().zip(&merged) {
-                self.has_intent |= key.has_intent();
+                if key.has_intent() {
+                    self.intents.push(id);
+                }
                 match reader.write_key(self.cluster, (id, fingerprint), key, writer) {
                     Ok(exists) => self.absent += usize::from(!exists),
                     Err(error) => self.skip(id, error, writer)?,

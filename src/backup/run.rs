@@ -97,7 +97,7 @@ impl Pass {
 
     fn end_cut(&self, cluster: &mut dyn Cluster) {
         if let Some(cut) = &self.cut {
-            cut.end(cluster);
+            cut.end(cluster, Duration::ZERO);
         }
     }
 }
@@ -197,7 +197,7 @@ impl<'a> Run<'a> {
         let is_in_doubt = |last: &&Manifest| member_since_ms.is_none_or(|since_ms| since_ms > last.ended_ms);
         let Some(last) = self.unproven.as_ref().filter(is_in_doubt) else { return Ok(()) };
         for (partition, backup) in (0..).zip(&last.partitions) {
-            if PartitionCopy::new(cluster, partition, 0, None)?.shares_version_with(self.store, backup)? {
+            if PartitionCopy::live(cluster, partition, 0)?.shares_version_with(self.store, backup)? {
                 return Ok(());
             }
         }
@@ -265,7 +265,10 @@ impl<'a> Run<'a> {
         loop {
             let layer = Layer { partition, run: self.id.of_attempt(pass.number * ATTEMPTS_MAX + attempt) };
             let cut = pass.cut();
-            let copy = PartitionCopy::new(cluster, number, attempt, cut);
+            let copy = match cut {
+                Some(cut) => PartitionCopy::at_cut(cluster, number, attempt, cut),
+                None => PartitionCopy::live(cluster, number, attempt),
+            };
             attempt += 1;
             match copy.and_then(|copy| copy.run(self.store, layer, &last, mode)) {
                 // A refusal that has another cause comes again without the cut.
@@ -279,7 +282,7 @@ impl<'a> Run<'a> {
                     cluster.pause(ATTEMPT_PAUSE)
                 }
                 Err(error) => return Err(error),
-                Ok(backup) => {
+                Ok((backup, _)) => {
                     cut.inspect(|cut| cut.release(number));
                     return Ok(backup);
                 }

@@ -11,7 +11,7 @@ use annulus_cluster::control_plane::users::USERS_SINCE_VERSION;
 use annulus_cluster::placement::route::Routes;
 use annulus_object::keyspace::Keyspace;
 
-use super::cluster::Cluster;
+use super::cluster::Client;
 use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId, StoredRun};
 use super::run::{Consistency, Pass, Run, RunMode};
 use super::session::{Pacer, Session};

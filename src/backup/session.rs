@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::cluster::{self, Cluster};
+use super::cluster::{self, Client, Cluster};
 use super::manifest::RunId;
 use super::{BackupError, run, unix_ms};
 use crate::client::{Pipeline, Reply};
@@ -58,12 +58,18 @@ impl<'a> Session<'a> {
 }
 
 impl Cluster for Session<'_> {
-    fn now_ms(&self) -> u64 {
-        unix_ms()
-    }
-
     fn node(&self) -> &Node {
         self.node
+    }
+
+    fn disconnect(&mut self) {
+        self.socket = None;
+    }
+}
+
+impl Client for Session<'_> {
+    fn now_ms(&self) -> u64 {
+        unix_ms()
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
@@ -77,10 +83,6 @@ impl Cluster for Session<'_> {
         let pause = free_at.saturating_duration_since(now);
         drop(free_at);
         std::thread::sleep(pause);
-    }
-
-    fn disconnect(&mut self) {
-        self.socket = None;
     }
 
     fn pause(&mut self, time: Duration) {

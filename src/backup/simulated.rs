@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::cluster::{self, Cluster};
+use super::cluster::{self, Client, Cluster};
 use super::contents::{self, BackedUpKey};
 use super::manifest::RunId;
 use super::run::{Run, RunMode};
@@ -79,12 +79,14 @@ struct Session<'a> {
 }
 
 impl Cluster for Session<'_> {
-    fn now_ms(&self) -> u64 {
-        self.connection.now_ms()
-    }
-
     fn node(&self) -> &Node {
         self.node
+    }
+}
+
+impl Client for Session<'_> {
+    fn now_ms(&self) -> u64 {
+        self.connection.now_ms()
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {

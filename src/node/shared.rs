@@ -4,7 +4,6 @@ pub(crate) mod abandoned_pops;
 pub mod admin_request;
 pub(crate) mod backups;
 pub mod control_inbox;
-pub(crate) mod cut_lease;
 pub(crate) mod event_queue;
 pub mod flushes;
 pub(crate) mod functions;

@@ -26,7 +26,7 @@ impl Peers {
 pub(super) fn receive(cuts: Option<&Cuts>, marker: &[u8]) -> bool {
     let cut = marker.try_into().ok().map(u64::from_le_bytes).and_then(CutId::new);
     if let (Some(cuts), Some(cut)) = (cuts, cut) {
-        cuts.follow(cut);
+        cuts.take(cut);
     }
     cut.is_some()
 }

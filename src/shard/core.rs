@@ -129,8 +129,8 @@ pub struct Core {
     pub runtime: RuntimeConfig,
     /// The cluster.
     pub cluster: Surroundings,
-    /// The cluster view that this core had at a cut, if it has adopted another one since.
-    view_at_cut: Option<(CutId, Arc<ClusterView>)>,
+    /// The cluster view that this core had at each cut after which it has adopted another one.
+    views_at_cuts: Vec<(CutId, Arc<ClusterView>)>,
     /// The time of this event-loop iteration.
     pub now: Now,
     /// This machine's uncorrected wall clock, in Unix milliseconds.
@@ -282,7 +282,7 @@ impl Core {
             transactions: Budget::new(quarter_of_memory(&node)),
             runtime,
             cluster,
-            view_at_cut: None,
+            views_at_cuts: Vec::new(),
             now: Now::default(),
             wall_ms: 0,
             round_trip_us: 0,
@@ -371,14 +371,15 @@ impl Core {
             }
         }
         now.configure(&mut self.collections);
-        self.view_at_cut = self.node.backups.cuts.current().map(|cut| (cut, Arc::clone(self.view_at(cut))));
+        let cuts = self.node.backups.cuts.with_views();
+        self.views_at_cuts = cuts.into_iter().map(|cut| (cut, Arc::clone(self.view_at(cut)))).collect();
         std::mem::replace(&mut self.cluster, now)
     }
 
-    /// The cluster view that this core had at the node's current cut.
+    /// The cluster view that this core had at a cut of which the node keeps a view.
     pub(in crate::shard) fn view_at(&self, cut: CutId) -> &Arc<ClusterView> {
-        match &self.view_at_cut {
-            Some((earlier, view)) if *earlier == cut && !bugs::CUT_TRUSTS_LATER_ROUTES.is_on() => view,
+        match self.views_at_cuts.iter().find(|(earlier, _)| *earlier == cut) {
+            Some((_, view)) if !bugs::CUT_TRUSTS_LATER_ROUTES.is_on() => view,
             _ => &self.cluster.view,
         }
     }

@@ -56,8 +56,7 @@ impl<D: Disk> Shard<D> {
         self.tick_links();
         if self.core.number == 0 {
             self.execution.replication.publish_clocks(&self.core);
-            let backups = &self.core.node.backups;
-            backups.cut_lease.expire(&backups.cuts, self.core.now_us());
+            self.core.node.backups.cuts.expire(self.core.now_us());
         }
         self.follow_flushes();
         while let Some(listing) = self.execution.resume_listing(&self.core) {

@@ -30,6 +30,7 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::Hints) => backup::report_hints(core, execution.engine()),
                 Ok(Question::ConfirmCut { cut }) => backup::confirm_cut(core, cut),
                 Ok(Question::RenewCut { cut, released }) => backup::renew_cut(core, cut, released),
+                Ok(Question::EndCut { cut, changes_s }) => backup::end_cut(core, cut, changes_s),
                 Err(_) => {
                     writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;

@@ -223,6 +223,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn take_into_memory(&mut self, record: &RecordRef<'_>) {
+        self.views.lose_changes();
         if self.supersedes_stored(record) {
             self.adopt_clocks(record.siblings().map(|sibling| sibling.dot), self.now_ms);
             self.enter_in_memory(record.partition(), record.bytes().to_vec());
@@ -271,6 +272,7 @@ impl<D: Disk> Engine<D> {
     /// Indexes a run's records, except those whose keys have changed in conflict meanwhile. Returns the number
     /// examined.
     pub(super) fn enter_received(&mut self, sealed: &Sealed, entries: impl Iterator<Item = Entry>) -> usize {
+        self.views.lose_changes();
         let partition = sealed.partition;
         // Entries arrive in hash order: a table that grew meanwhile would be crowded at its start, with long probes.
         self.keydir.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);

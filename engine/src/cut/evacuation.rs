@@ -50,44 +50,48 @@ impl<F: File> Evacuation<F> {
 
 impl<D: Disk> Engine<D> {
     /// Begins the next step if the view keeps too many removed files, or gives the view up.
-    pub(super) fn limit_removed_files(&mut self, cut: CutId) {
+    pub(super) fn limit_removed_files(&mut self, position: usize) {
         // The log segments are no more than the log had at the cut.
-        let removed: BTreeSet<_> = self.removed_files_of_view().filter(|file| !file.is_segment()).collect();
+        let removed: BTreeSet<_> = self.removed_files_of_view(position).filter(|file| !file.is_segment()).collect();
+        let view = &mut self.views.list[position];
         let partitions = self.partitions.owned().len();
         if removed.len() > FILES_PER_PARTITION_MAX * partitions + FURTHER_FILES_MAX {
-            return self.view.lose(ViewLost::OpenFiles);
+            return view.lose(ViewLost::OpenFiles, &mut self.views.garbage);
         }
-        if removed.len() <= partitions / PARTITIONS_PER_FILE || self.view.is_evacuating {
+        if removed.len() <= partitions / PARTITIONS_PER_FILE || view.is_evacuating {
             return;
         }
         let mut reads = Vec::new();
         let mut bytes = 0;
-        for plan in self.view.plans_in(&removed).take(STEP_RECORDS_MAX) {
-            reads.push((plan.clone(), self.view.kept_file(plan).expect("a saved record has its file").clone()));
+        for plan in view.plans_in(&removed).take(STEP_RECORDS_MAX) {
+            reads.push((plan.clone(), view.kept_file(plan).expect("a saved record has its file").clone()));
             bytes += plan.record_bytes();
             if bytes >= STEP_BYTES_MAX {
                 break;
             }
         }
-        self.view.is_evacuating = true;
+        view.is_evacuating = true;
+        let cut = view.cut;
         self.queue_work(WorkKind::Evacuate(Evacuation { cut, reads }));
     }
 
     /// Takes the records of a step into memory, and begins the next one.
     pub(crate) fn on_evacuated(&mut self, Evacuated { cut, blocks }: Evacuated) {
-        self.view.is_evacuating = false;
+        self.views.follow();
+        // The reader may have finished with the cut meanwhile, or with some partitions.
+        let Some(view) = self.views.list.iter_mut().find(|view| view.cut == cut) else { return };
+        view.is_evacuating = false;
         for (plan, blocks) in blocks {
-            // The reader may have finished with the partition meanwhile.
-            if self.view.check(cut, plan.partition).is_err() {
+            if view.check(plan.partition).is_err() {
                 continue;
             }
             let blocks = blocks.unwrap_or_default();
             match plan.record_in(blocks.as_slice()) {
-                Ok(record) => self.view.move_to_memory(&plan, record.bytes().into()),
-                Err(_) => self.view.lose(ViewLost::Unreadable),
+                Ok(record) => view.move_to_memory(&plan, record.bytes().into(), &mut self.views.garbage),
+                Err(_) => view.lose(ViewLost::Unreadable, &mut self.views.garbage),
             }
         }
-        self.limit_view_memory();
-        self.tick_view();
+        self.views.limit_memory(self.config.memory_bytes);
+        self.tick_views();
     }
 }

@@ -82,15 +82,16 @@ impl<D: Disk> Engine<D> {
         max: usize,
         mut visit: impl FnMut(u128, &[Version]),
     ) -> Result<Option<u64>, ViewLost> {
-        self.view.check(cut, partition)?;
+        let position = self.views.find(cut, partition)?;
+        let view = &self.views.list[position];
         let first = IndexHash { high: from, low: 0 };
-        let saved = self.view.saved_from(partition, first);
+        let saved = view.saved_from(partition, first);
         // The keys that were deleted since the cut count for the length of a step too.
         let end_of_saved = saved.clone().skip(max).map(|(hash, _)| hash.high).find(|high| *high > from);
         let is_before = |hash: IndexHash, end: Option<u64>| end.is_none_or(|end| hash.high < end);
         let end_of_stored = self.scan_versions(partition, from, max, self.now_ms, |hash, versions| {
             let index_hash = IndexHash::of(hash);
-            if is_before(index_hash, end_of_saved) && self.view.saved(partition, index_hash).is_none() {
+            if is_before(index_hash, end_of_saved) && view.saved(partition, index_hash).is_none() {
                 visit(hash, versions);
             }
         });
@@ -112,13 +113,13 @@ impl<D: Disk> Engine<D> {
         hashes: &[u128],
         bytes_max: usize,
     ) -> Result<Vec<Option<KeyAtCut>>, ViewLost> {
-        self.view.check(cut, partition)?;
+        let position = self.views.find(cut, partition)?;
         let pending = self.pending.iter().filter(|(_, write)| write.partition == partition);
         let pending: BTreeMap<IndexHash, u128> = pending.map(|(hash, _)| (IndexHash::of(hash), hash)).collect();
         let mut keys = Vec::with_capacity(hashes.len());
         let mut bytes = 0;
         for hash in hashes.iter().copied().map(IndexHash::of) {
-            let key = if let Some(saved) = self.view.saved(partition, hash) {
+            let key = if let Some(saved) = self.views.list[position].saved(partition, hash) {
                 saved.clone()
             } else if let Some(full_hash) = pending.get(&hash) {
                 self.present_state(partition, *full_hash)

@@ -35,7 +35,7 @@ impl<D: Disk> Engine<D> {
     /// Raises a partition's GC horizon (it never falls) and purges the tombstones up to `horizon`. It does nothing while the
     /// view of a cut keeps the partition, and a later round raises the horizon.
     pub fn raise_floor(&mut self, partition: u16, horizon: Clock) {
-        if self.view.holds_gc(partition) {
+        if self.views.holds_gc(partition) {
             return;
         }
         self.gc.set_horizon(partition, horizon.max(self.floor(partition)));
@@ -59,7 +59,7 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         // A later dot at or below the horizon would be mistaken for a deleted version.
         self.dots.clock.observe(horizon);
-        if horizon > self.floor(partition) && self.view.holds_gc(partition) {
+        if horizon > self.floor(partition) && self.views.holds_gc(partition) {
             return false;
         }
         let mut settled = Vec::new();
@@ -150,7 +150,7 @@ impl<D: Disk> Engine<D> {
 
     /// Removes the versions that match `is_over` from a key's entry and from the Merkle tree.
     fn purge_versions(&mut self, partition: u16, entry: &Entry, is_over: impl Fn(&Version) -> bool) {
-        if self.view.holds_gc(partition) {
+        if self.views.holds_gc(partition) {
             return;
         }
         if entry.has_siblings() {

@@ -267,7 +267,7 @@ impl<D: Disk> Engine<D> {
 
     /// Makes the writes of a failed frame invisible, and reports the failure.
     pub(crate) fn roll_back_frame(&mut self, commit: Commit, payload: &[u8], records: u32) {
-        self.view.lose(ViewLost::FailedWrite);
+        self.views.lose(ViewLost::FailedWrite);
         // The failed write may have replaced an acknowledged one in `pending`.
         self.enter_durable();
         let mut offset = 0;

@@ -74,7 +74,7 @@ impl<D: Disk> Engine<D> {
         if clock <= self.flush_all.cluster.to {
             return;
         }
-        self.view.lose(ViewLost::FlushAll);
+        self.views.lose(ViewLost::FlushAll);
         self.dots.clock.observe(clock);
         self.flush_all.cluster = ClusterFlushAll { to: clock, wants_marker: self.hides_anything(clock, &[]) };
         self.drop_up_to(clock);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_engine::{CutId, Cuts, Durability, ScanEntry, ViewLost};
-use annulus_object::ObjectView;
 use annulus_object::mutation::Bug;
+use annulus_object::{Clock, ObjectView};
 
 use crate::support::{Node, Random, owned, partition_of, tiny};
 
@@ -57,6 +57,28 @@ impl Run {
         }
     }
 
+    fn take_cut(&self) -> CutId {
+        let cut = self.cuts.next_id(0, 0);
+        assert!(self.cuts.confirm(cut, 0));
+        cut
+    }
+
+    fn hash_of(&self, key: &[u8]) -> u128 {
+        self.node.cores[0].key(key, partition_of(key)).hash >> 56 << 56
+    }
+
+    /// The hashes of the keys that the store lists as changed.
+    fn changes(&mut self, since: CutId) -> Result<BTreeSet<u128>, ViewLost> {
+        let mut hashes = BTreeSet::new();
+        for partition in owned(0, 1) {
+            let mut cursor = Some(0);
+            while let Some(from) = cursor {
+                cursor = self.node.cores[0].scan_changes(since, partition, from, 2, |it| assert!(hashes.insert(it)))?;
+            }
+        }
+        Ok(hashes)
+    }
+
     fn present_keys(&self) -> Keys {
         self.node.known_keys().into_iter().filter_map(|key| Some((key.clone(), self.node.visible(&key)?))).collect()
     }
@@ -82,7 +104,7 @@ impl Run {
                 let writes = self.random.below(writes_max + 1);
                 self.write(writes);
             }
-            self.cuts.release(cut, partition);
+            self.cuts.renew(cut, u32::from(partition) + 1, 0);
         }
         Ok(keys)
     }
@@ -109,7 +131,7 @@ impl Run {
         (0..3).all(|_| {
             self.write(100);
             let expected = self.present_keys();
-            let cut = self.cuts.begin(0, 0);
+            let cut = self.take_cut();
             let is_right = self.read(cut, 12) == Ok(expected);
             self.node.tick();
             assert!(!is_right || self.node.cores[0].view_bytes() == 0, "a released partition takes no memory");
@@ -150,7 +172,7 @@ fn a_long_cut_keeps_few_removed_files_open() {
     (0..COLD_KEYS).for_each(|number| run.node.write(&cold_key(number), Some((b"old".to_vec(), 0))));
     run.write(200);
     let expected = run.present_keys();
-    let cut = run.cuts.begin(0, 0);
+    let cut = run.take_cut();
     let mut most_files = 0;
     for number in 0..COLD_KEYS {
         run.node.write(&cold_key(number), Some((b"new".to_vec(), 0)));
@@ -165,7 +187,7 @@ fn a_long_cut_keeps_few_removed_files_open() {
 fn read_after(durability: Durability, event: impl FnOnce(&mut Run, CutId)) -> Result<Keys, String> {
     let mut run = Run::new(1, durability);
     run.write(100);
-    let cut = run.cuts.begin(0, 0);
+    let cut = run.take_cut();
     event(&mut run, cut);
     run.read(cut, 0)
 }
@@ -184,8 +206,74 @@ fn a_flushall_costs_the_view() {
 fn a_cut_that_has_ended_is_not_read() {
     let unknown = Err(ViewLost::Unknown.to_string());
     assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.end(cut)), unknown);
-    assert_eq!(read_after(Durability::Sync, |run, _| _ = run.cuts.begin(0, 0)), unknown);
-    assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.release(cut, 0)), unknown);
+    assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.renew(cut, 1, 0)), unknown);
     let join = |run: &mut Run, _| run.node.cores[0].join_others();
     assert_eq!(read_after(Durability::Sync, join), Err(ViewLost::Joined.to_string()));
+}
+
+#[test]
+fn two_views_are_independent() {
+    for seed in 0..SEEDS / 4 {
+        let mut run = Run::new(seed, Durability::Sync);
+        let mut cuts = [(); 2].map(|()| {
+            run.write(100);
+            (run.present_keys(), run.take_cut())
+        });
+        cuts.rotate_left(seed as usize % 2);
+        for (expected, cut) in cuts {
+            assert_eq!(run.read(cut, 12), Ok(expected), "seed {seed}");
+            run.cuts.end(cut);
+        }
+    }
+}
+
+#[test]
+fn a_view_keeps_its_tombstones() {
+    let has_tombstone = || {
+        let mut run = Run::new(1, Durability::Sync);
+        run.node.cores[0].join_others();
+        run.node.write(b"deleted", Some((b"value".to_vec(), 0)));
+        run.node.write(b"deleted", None);
+        run.write(20);
+        let cut = run.take_cut();
+        let partition = partition_of(b"deleted");
+        run.node.cores[0].raise_floor(partition, Clock::from_unix_ms(run.node.now_ms + 1, 0));
+        run.object(cut, partition, run.hash_of(b"deleted")).is_ok()
+    };
+    assert!(has_tombstone());
+    let _on = Bug::new("gc-passes-view").switch_on();
+    assert!(!has_tombstone());
+}
+
+#[test]
+fn the_list_of_changes_has_the_keys_that_were_written_since_its_cut() {
+    for durability in [Durability::Sync, Durability::Memory] {
+        let mut run = Run::new(1, durability);
+        for round in 0..3 {
+            run.write(50);
+            let cut = run.take_cut();
+            assert_eq!(run.changes(cut), Err(ViewLost::Changes), "nobody has asked to keep it");
+            let keys: Vec<Vec<u8>> = (round..20).map(|number| format!("later-{number}").into_bytes()).collect();
+            keys[..5].iter().for_each(|key| run.node.write(key, Some((b"value".to_vec(), 0))));
+            run.cuts.keep_changes(cut, 1);
+            run.cuts.end(cut);
+            keys[5..].iter().for_each(|key| run.node.write(key, Some((b"value".to_vec(), 0))));
+            assert_eq!(run.changes(cut), Ok(keys.iter().map(|key| run.hash_of(key)).collect()));
+        }
+        run.cuts.expire(1);
+        run.write(5);
+        assert_eq!(run.node.cores[0].change_list_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_flushall_costs_the_list_of_changes() {
+    let mut run = Run::new(1, Durability::Sync);
+    run.write(50);
+    let cut = run.take_cut();
+    run.cuts.keep_changes(cut, 1);
+    run.node.flush_all(0);
+    assert_eq!(run.changes(cut), Err(ViewLost::Changes));
+    let _on = Bug::new("lost-changes-count").switch_on();
+    assert_eq!(run.changes(cut), Ok(BTreeSet::new()));
 }

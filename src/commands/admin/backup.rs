@@ -19,6 +19,7 @@ use crate::commands::draft::{Content, SiblingValues, Source};
 use crate::commands::dump::{unpack, value_of};
 use crate::commands::paged::OpenTree;
 use crate::commands::stream::transfer::items_of;
+use crate::commands::survey::Question;
 use crate::commands::table::access::{ACCESS, RO};
 use crate::commands::table::{Access, Command, Route, Row, rows};
 use wire::{Dump, Input, Node, Sibling, Wanted};
@@ -30,6 +31,10 @@ const NUMBERS_MAX: usize = 8192;
 pub(crate) const PAGE_BYTES_MAX: usize = 8 << 20;
 /// The first word of the error of a read whose cut is lost.
 pub(crate) const NO_CUT: &str = "NOCUT";
+/// It is followed by this text while the cluster takes no cuts at all.
+pub(crate) const NOT_FINALIZED: &str = "the upgrade to version 0.4 is not finalized";
+/// A node lists changed keys for at most so long without hearing of their reader.
+const CHANGES_S_MAX: u32 = 3 * 3600;
 const MISSING_PAGES_MAX: usize = 1024;
 
 pub(crate) static ROWS: &[Row] = rows! { Server:
@@ -40,8 +45,8 @@ pub(crate) static ROWS: &[Row] = rows! { Server:
 
 static SUBCOMMANDS: &[Row] = rows! { Server:
     "dyn.backup|cut" -2 () [ADMIN NOSCRIPT] "0.4.0"
-        => served(Command::DynBackup, Route::Replica, "[cut released]", "O(N) for N nodes",
-            "Internal: takes a cut of all keys, or renews one and releases its first partitions.");
+        => served(Command::DynBackup, Route::Replica, "[cut RENEW released | cut END seconds]", "O(N) for N nodes",
+            "Internal: takes a cut of all keys, renews it, or ends it.");
     "dyn.backup|dump" -3 (2 2 1) [READONLY ADMIN NOSCRIPT] "0.2.0"
         => data(dump, Access::Read, "key [selection]", "O(N) for N bytes returned",
             "Internal: returns a key's siblings, or some pages of a large collection.")
@@ -51,7 +56,7 @@ static SUBCOMMANDS: &[Row] = rows! { Server:
         => served(Command::DynBackupKeys, Route::Replica, "node partition hashes [cut]", "O(N) for N hashes",
             "Internal: returns the names of keys in one replica, or their objects at a cut.");
     "dyn.backup|versions" -5 () [ADMIN NOSCRIPT] "0.2.0"
-        => served(Command::DynBackupVersions, Route::Replica, "node partition cursor [cut]", "O(1) for each step",
+        => served(Command::DynBackupVersions, Route::Replica, "node partition cursor [cut [since]]", "O(1) for each step",
             "Internal: returns the hashes and versions of the next keys in one replica.");
 };
 
@@ -85,23 +90,45 @@ fn parse_cut(argument: &[u8]) -> Result<CutId, &'static str> {
     number(argument).and_then(CutId::new).ok_or("ERR the cut is a positive number")
 }
 
-/// The cut that VERSIONS or KEYS reads, if it names one.
-pub(crate) fn cut(args: Args<'_>) -> Result<Option<CutId>, &'static str> {
+/// The cut that KEYS reads.
+pub(crate) fn cut(args: Args<'_>) -> Result<CutId, &'static str> {
     match &args[5..] {
-        [] => Ok(None),
-        [cut] => parse_cut(cut).map(Some),
+        [cut] => parse_cut(cut),
         _ => Err(SYNTAX_ERROR),
     }
 }
 
-/// The cut that CUT renews, and the number of partitions that it releases. `None` if it takes a new one.
-pub(crate) fn renewal(args: Args<'_>) -> Result<Option<(CutId, u32)>, &'static str> {
-    match &args[2..] {
-        [] => Ok(None),
-        [cut, released] => {
-            let released = number(released).and_then(|count| count.try_into().ok());
-            Ok(Some((parse_cut(cut)?, released.ok_or("ERR the released partitions are a number")?)))
-        }
+/// The keys that VERSIONS lists.
+pub(crate) enum Listing {
+    Now,
+    At(CutId),
+    /// Those that were written since an earlier cut.
+    ChangesAt {
+        cut: CutId,
+        since: CutId,
+    },
+}
+
+pub(crate) fn listing(args: Args<'_>) -> Result<Listing, &'static str> {
+    match &args[5..] {
+        [] => Ok(Listing::Now),
+        [cut] => parse_cut(cut).map(Listing::At),
+        [cut, since] => Ok(Listing::ChangesAt { cut: parse_cut(cut)?, since: parse_cut(since)? }),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+/// The message that CUT passes on to the members. `None` if it takes a new cut.
+pub(crate) fn cut_message(args: Args<'_>) -> Result<Option<Question>, &'static str> {
+    let [cut, verb, count] = match &args[2..] {
+        [] => return Ok(None),
+        words => <[&[u8]; 3]>::try_from(words).map_err(|_| SYNTAX_ERROR)?,
+    };
+    let cut = parse_cut(cut)?.number();
+    let count = number(count).and_then(|count| count.try_into().ok()).ok_or("ERR the last argument is a number")?;
+    match verb.to_ascii_lowercase().as_slice() {
+        b"renew" => Ok(Some(Question::RenewCut { cut, released: count })),
+        b"end" => Ok(Some(Question::EndCut { cut, changes_s: count.min(CHANGES_S_MAX) })),
         _ => Err(SYNTAX_ERROR),
     }
 }

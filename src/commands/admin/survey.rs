@@ -75,16 +75,21 @@ pub(crate) enum Question {
     },
     Events,
     Resources,
-    /// The members for which a core has hints. This question and the next two belong to a backup's cut.
+    /// The members for which a core has hints. This question and the following ones belong to a backup's cut.
     Hints,
     /// Takes a cut, and confirms the node's view of it.
     ConfirmCut {
         cut: u64,
     },
-    /// Renews that view, and releases its first partitions. Releasing all ends it.
+    /// Renews that view, and releases its first partitions.
     RenewCut {
         cut: u64,
         released: u32,
+    },
+    /// Ends that view. The node lists the keys that change after the cut for so many further seconds.
+    EndCut {
+        cut: u64,
+        changes_s: u32,
     },
 }
 
@@ -222,7 +227,7 @@ impl Survey {
             Question::Events => self.with_missing(events::merge(self)),
             Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),
-            Question::Hints | Question::ConfirmCut { .. } | Question::RenewCut { .. } => {
+            Question::Hints | Question::ConfirmCut { .. } | Question::RenewCut { .. } | Question::EndCut { .. } => {
                 unreachable!("a cut writes its own reply")
             }
         };

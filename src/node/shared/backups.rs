@@ -5,13 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use annulus_engine::Cuts;
 
-use super::cut_lease::CutLease;
-
 #[derive(Debug)]
 pub(crate) struct Backups {
-    /// The cut of the run in progress, which the cores' engines follow.
+    /// The cuts that are being read, which the cores' engines follow.
     pub(crate) cuts: Arc<Cuts>,
-    pub(crate) cut_lease: CutLease,
     /// The start of the newest backup in the store, in Unix milliseconds; 0 while none is known.
     pub(crate) newest_ms: AtomicU64,
     /// This node's runs that have failed.
@@ -38,7 +35,6 @@ impl Backups {
     pub(crate) fn new(partitions: u32) -> Self {
         Self {
             cuts: Arc::new(Cuts::new(partitions)),
-            cut_lease: CutLease::default(),
             newest_ms: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             uploaded_bytes: AtomicU64::new(0),

@@ -21,7 +21,7 @@ use super::request::{ReplyTo, Request};
 use super::snapshot::hint_barrier::may_hand_off_to;
 use crate::bugs;
 use crate::commands::backup::wire::{self, ReplicaAtCut, Wanted};
-use crate::commands::backup::{self, NO_CUT, Replica};
+use crate::commands::backup::{self, Listing, NO_CUT, Replica};
 use crate::commands::survey::Report;
 use crate::shard::core::Core;
 use crate::shard::jobs::{JobResult, Receiver};
@@ -53,7 +53,7 @@ pub(super) fn begin_reading_cut<D: Disk>(
     to: ReplyTo,
 ) -> Result<(), String> {
     let partition = own_partition(core, request)?;
-    let cut = backup::cut(request.args)?.expect("the request names a cut");
+    let cut = backup::cut(request.args)?;
     let hash_of = |wanted| match wanted {
         Wanted::Key(hash) => hash,
         Wanted::Page(tree, number) => engine.key(&InternalName::Page(tree, number).encode(), partition).hash,
@@ -66,7 +66,7 @@ pub(super) fn begin_reading_cut<D: Disk>(
 
 /// Checks that this core's view of a partition may be read, and describes it. The error is the reply.
 fn replica_at<D: Disk>(core: &Core, engine: &Engine<D>, cut: CutId, partition: u16) -> Result<ReplicaAtCut, String> {
-    if !core.node.backups.cut_lease.is_confirmed(cut) && !bugs::UNCONFIRMED_VIEW_IS_READ.is_on() {
+    if !core.node.backups.cuts.is_confirmed(cut) && !bugs::UNCONFIRMED_VIEW_IS_READ.is_on() {
         return Err(no_cut(ViewLost::Unknown));
     }
     let view = core.view_at(cut);
@@ -120,8 +120,10 @@ async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hash
             let record = record.await.map_err(|error| format!("ERR reading the value failed: {error}"))?;
             key.encode_object(&record, &mut object);
             put_bytes(&mut content, record.key());
+            content.push(io.view().cluster.view.routes.keyspaces().policy(record.key()).is_lww().into());
         } else {
             put_bytes(&mut content, &[]);
+            content.push(0);
         }
         put_bytes(&mut content, &object);
     }
@@ -142,12 +144,18 @@ pub(super) fn list_versions<D: Disk>(
     let mut reply = Vec::new();
     let mut keys = Vec::new();
     let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
-    let next = match backup::cut(request.args)? {
-        Some(cut) => {
+    let next = match backup::listing(request.args)? {
+        Listing::ChangesAt { cut, since } => {
+            replica_at(core, engine, cut, partition)?.put(&mut reply);
+            put_varint(&mut reply, engine.keys_in(partition));
+            let put = |hash| wire::put_hash(&mut keys, hash);
+            engine.scan_changes(since, partition, from, STEP_KEYS, put).map_err(no_cut)?
+        }
+        Listing::At(cut) => {
             replica_at(core, engine, cut, partition)?;
             engine.scan_versions_at(cut, partition, from, STEP_KEYS, put).map_err(no_cut)?
         }
-        None => engine.scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put),
+        Listing::Now => engine.scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put),
     };
     put_varint(&mut reply, next.unwrap_or(0));
     reply.append(&mut keys);
@@ -174,21 +182,21 @@ pub(in crate::shard) fn report_hints<D: Disk>(core: &Core, engine: &Engine<D>) -
 }
 
 pub(in crate::shard) fn confirm_cut(core: &Core, cut: u64) -> Report {
-    let backups = &core.node.backups;
-    Report::Cut(CutId::new(cut).is_some_and(|cut| backups.cut_lease.confirm(&backups.cuts, cut, core.now_us())))
+    Report::Cut(CutId::new(cut).is_some_and(|cut| core.node.backups.cuts.confirm(cut, core.now_us())))
 }
 
-/// Renews the node's view of a cut, and releases so many partitions. Releasing all ends the view.
 pub(in crate::shard) fn renew_cut(core: &Core, cut: u64, released: u32) -> Report {
-    let backups = &core.node.backups;
-    let Some(cut) = CutId::new(cut).filter(|cut| backups.cuts.current() == Some(*cut)) else {
-        return Report::Cut(false);
-    };
-    if released >= core.map.partitions() {
-        backups.cuts.end(cut);
-        return Report::Cut(false);
+    let Some(cut) = CutId::new(cut) else { return Report::Cut(false) };
+    core.node.backups.cuts.renew(cut, released, core.now_us());
+    Report::Cut(core.node.backups.cuts.is_confirmed(cut))
+}
+
+pub(in crate::shard) fn end_cut(core: &Core, cut: u64, changes_s: u32) -> Report {
+    if let Some(cut) = CutId::new(cut) {
+        if changes_s > 0 {
+            core.node.backups.cuts.keep_changes(cut, core.now_us() + u64::from(changes_s) * 1_000_000);
+        }
+        core.node.backups.cuts.end(cut);
     }
-    backups.cut_lease.renew(cut, core.now_us());
-    (0..released).flat_map(u16::try_from).for_each(|partition| backups.cuts.release(cut, partition));
-    Report::Cut(backups.cut_lease.is_confirmed(cut))
+    Report::Cut(false)
 }

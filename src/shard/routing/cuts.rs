@@ -1,4 +1,4 @@
-//! DYN.BACKUP CUT: takes a cut of all keys, or renews one. The node that gets the command is the cut's *leader*.
+//! DYN.BACKUP CUT: takes a cut of all keys, renews it, or ends it. The node that gets the command is the cut's *leader*.
 //!
 //! A standalone node lets its transactions end, takes the cut, and lets the next ones begin (rule TX20). A cluster pauses
 //! nothing: the leader takes the cut, and its links carry it to the members (`peers/markers.rs`). `backup/README.md` has
@@ -17,7 +17,7 @@ use super::dispatch::{Dispatch, DispatchResult};
 use crate::bugs;
 use crate::commands::Args;
 use crate::commands::backup::wire::TakenCut;
-use crate::commands::backup::{self, NO_CUT};
+use crate::commands::backup::{self, NO_CUT, NOT_FINALIZED};
 use crate::commands::survey::{self, Question, Report};
 use crate::limits::CUT_WITHIN;
 use crate::node::Phase;
@@ -46,8 +46,8 @@ const REPORT_US: u64 = WITHIN_US * 4 / 5;
 impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn route_cut(&mut self, args: Args<'_>) -> DispatchResult {
         let io = self.core.jobs.io();
-        if let Some((cut, released)) = backup::renewal(args)? {
-            self.spawn("cut renewal", renew(io, cut, released));
+        if let Some(message) = backup::cut_message(args)? {
+            self.spawn("cut message", tell_members(io, message));
         } else if self.core.jobs.count(JOB) > 0 {
             return Err("BUSY this core is taking another cut".into());
         } else {
@@ -66,12 +66,15 @@ fn no_cut(why: &str) -> ErrorReply {
 async fn take(io: Io, random: u16) -> JobResult {
     let is_standalone = io.view().cluster.is_standalone();
     if !is_standalone && !io.view().cluster.view.routes.supports(Feature::Cuts) {
-        return Err(no_cut("the upgrade to version 0.4 is not finalized"));
+        return Err(no_cut(NOT_FINALIZED));
     }
     let members = if is_standalone { BTreeSet::new() } else { members_without_hints(&io).await? };
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
             sleep(&io, RETRY_US).await?;
+        }
+        if !io.view().node.backups.cuts.has_room() {
+            return Err(no_cut("two other backups, exports or snapshots are in progress"));
         }
         let cut = if is_standalone {
             let node = &io.view().node;
@@ -80,7 +83,9 @@ async fn take(io: Io, random: u16) -> JobResult {
             node.transaction_gate.end_part();
             cut?
         } else {
-            take_with(&io, &members, random).await?
+            let core = io.view();
+            let cut = core.node.backups.cuts.next_id(core.unix_ms, random);
+            take_with(&io, &members, cut).await?.map(|members| describe(&core, cut, &members))
         };
         if let Some(cut) = cut {
             let mut reply = Vec::new();
@@ -101,10 +106,21 @@ async fn sleep(io: &Io, time_us: u64) -> Result<(), ErrorReply> {
     if io.view().node.phase() == Phase::Draining { Err(no_cut("the node stops")) } else { Ok(()) }
 }
 
-/// Takes this node's cut. No member counts yet.
-fn begin(core: &CoreView, random: u16) -> TakenCut {
-    let id = core.node.backups.cuts.begin(core.unix_ms, random);
-    TakenCut { id, unix_ms: core.unix_ms, flushed_to: core.cluster.view.dead, members: Vec::new() }
+/// The reply for a cut that this core has taken at the time of `core`, and of which some members have views.
+fn describe(core: &CoreView, id: CutId, members: &BTreeSet<NodeId>) -> TakenCut {
+    let view = &core.cluster.view;
+    let replicas_of = |partition| {
+        let mut nodes = if view.is_standalone() { vec![view.own] } else { view.routes.owners(partition).to_vec() };
+        nodes.retain(|node| members.contains(node));
+        nodes.sort_by_key(|node| view.routes.is_demoted(*node));
+        nodes
+    };
+    let replicas = partitions(core).map(replicas_of).collect();
+    TakenCut { id, unix_ms: core.unix_ms, flushed_to: view.dead, nearest: view.own, replicas }
+}
+
+pub(super) fn partitions(core: &CoreView) -> impl Iterator<Item = u16> + Clone + use<> {
+    (0..core.map.partitions()).flat_map(u16::try_from)
 }
 
 /// Takes the cut of a standalone node, whose gate the caller has closed.
@@ -118,31 +134,38 @@ async fn take_when_drained(io: &Io, time_max_us: u64, random: u16) -> Result<Opt
     }
     let core = io.view();
     let node = &core.node;
-    let cut = begin(&core, random);
+    let cut = node.backups.cuts.next_id(core.unix_ms, random);
+    node.backups.cuts.take(cut);
     // A FLUSHALL that has ended by now has cost a core its view, unless it came before the cut on all.
     let has_gate_alone = node.transaction_gate.parts() == 1 || bugs::CUT_SPLITS_FLUSH.is_on();
     // A later join costs the cores their views too.
     let is_valid = has_gate_alone && node.view.get().is_standalone();
-    if is_valid && node.backups.cut_lease.confirm(&node.backups.cuts, cut.id, core.now_us()) {
-        return Ok(Some(TakenCut { members: vec![core.cluster.view.own], ..cut }));
+    if is_valid && node.backups.cuts.confirm(cut, core.now_us()) {
+        return Ok(Some(describe(&core, cut, &BTreeSet::from([core.cluster.view.own]))));
     }
-    node.backups.cuts.end(cut.id);
+    node.backups.cuts.end(cut);
     Ok(None)
 }
 
-/// Takes the cut of a cluster, and counts those of some members that confirm their views in time (rule BK3).
-async fn take_with(io: &Io, members: &BTreeSet<NodeId>, random: u16) -> Result<Option<TakenCut>, ErrorReply> {
+/// Takes the cut of a cluster. Returns those of some members that have confirmed their views in time (rule BK3), or `None`
+/// if this core was too slow to tell.
+pub(super) async fn take_with(
+    io: &Io,
+    members: &BTreeSet<NodeId>,
+    cut: CutId,
+) -> Result<Option<BTreeSet<NodeId>>, ErrorReply> {
     let core = io.view();
-    let mut cut = begin(&core, random);
+    core.node.backups.cuts.take(cut);
     let cores = members.iter().map(|node| linked_core(&core, *node));
-    for (peer, report) in ask(io, cores, Question::ConfirmCut { cut: cut.id.number() }).await {
-        if matches!(report, Report::Cut(true)) {
-            cut.members.push(peer.node);
-        }
-    }
+    let reports = ask(io, cores, Question::ConfirmCut { cut: cut.number() }).await;
     // The time of an iteration may be older than the replies that it handles.
     sleep(io, 1).await?;
-    Ok((io.view().now_us() - core.now_us() <= WITHIN_US).then_some(cut))
+    if io.view().now_us() - core.now_us() > WITHIN_US {
+        tell(io, Question::EndCut { cut: cut.number(), changes_s: 0 });
+        return Ok(None);
+    }
+    let confirming = reports.into_iter().filter(|(_, report)| matches!(report, Report::Cut(true)));
+    Ok(Some(confirming.map(|(peer, _)| peer.node).collect()))
 }
 
 /// Waits until the hints that exist now are handed off (rule BK5). Returns the reachable members for which none is left. A
@@ -156,8 +179,7 @@ async fn members_without_hints(io: &Io) -> Result<BTreeSet<NodeId>, ErrorReply> 
     if holders.clone().count() <= view.copies || bugs::CUT_IGNORES_HINTS.is_on() {
         return Ok(members);
     }
-    let partitions = (0..core.map.partitions()).flat_map(u16::try_from);
-    let cores = holders.flat_map(|holder| partitions.clone().map(|it| core_at(view, &core.map, holder.node, it)));
+    let cores = holders.flat_map(|holder| partitions(&core).map(|it| core_at(view, &core.map, holder.node, it)));
     // For each core, the members for which it has had hints in all its reports; `None` before the first.
     let mut awaited: BTreeMap<PeerCore, Option<BTreeSet<NodeId>>> = cores.map(|peer| (peer, None)).collect();
     loop {
@@ -179,14 +201,16 @@ async fn members_without_hints(io: &Io) -> Result<BTreeSet<NodeId>, ErrorReply> 
     }
 }
 
-/// Tells the members that a cut is still being read. No reply is awaited: a member that misses all renewals for a minute
-/// drops its view.
-async fn renew(io: Io, cut: CutId, released: u32) -> JobResult {
+/// Sends all members a message about a cut. No reply is awaited: a member that hears nothing for a minute drops its view.
+pub(super) fn tell(io: &Io, message: Question) {
     let core = io.view();
-    let question = Question::RenewCut { cut: cut.number(), released };
     for node in reachable_members(&core) {
-        drop(io.send(part_for(&core, linked_core(&core, node), question)));
+        drop(io.send(part_for(&core, linked_core(&core, node), message)));
     }
+}
+
+async fn tell_members(io: Io, message: Question) -> JobResult {
+    tell(&io, message);
     let mut reply = Vec::new();
     writer::simple(&mut reply, "OK");
     Ok(reply)

@@ -1,5 +1,6 @@
 //! Backups of simulated nodes into a store in memory: under seeded faults, of busy collections, and their retention.
 
+mod cluster_cuts;
 mod cuts;
 mod faults;
 mod store;
@@ -27,7 +28,7 @@ const UNREADABLE: &str = "unreadable";
 /// The siblings of each key, by database and name.
 type Keys = BTreeMap<(u8, String), Vec<Value>>;
 
-/// Deliberate bugs, which change a run's commands.
+/// Deliberate bugs, which change the commands of a run that has lost its cuts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     ListsOneReplica,
@@ -40,20 +41,26 @@ struct Reader<'a> {
     at: (usize, usize),
     now_ms: u64,
     bug: Option<Bug>,
+    loses_cuts: bool,
     meanwhile: &'a mut dyn FnMut(&mut Fleet),
 }
 
 impl cluster::Cluster for Reader<'_> {
+    fn node(&self) -> &Node {
+        &self.fleet.nodes[self.at.0].node
+    }
+}
+
+impl cluster::Client for Reader<'_> {
     fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    fn node(&self) -> &Node {
-        &self.fleet.nodes[self.at.0].node
-    }
-
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
         let ((node, client), mut bytes) = (self.at, pipeline.bytes().to_vec());
+        if self.loses_cuts {
+            lose_cut(self.fleet);
+        }
         let after =
             |bytes: &[u8], word: &[u8]| bytes.windows(word.len()).position(|it| it == word).map(|at| at + word.len());
         match (self.bug, after(&bytes, b"VERSIONS\r\n$1\r\n"), after(&bytes, b"\nR\r\n$1\r\n")) {
@@ -98,13 +105,24 @@ struct Backups {
     members: Option<Vec<u64>>,
     now_ms: u64,
     bug: Option<Bug>,
+    /// Each run then reads the keys as they are when their turn comes.
+    loses_cuts: bool,
 }
 
 impl Backups {
     fn new() -> Self {
         let objects = Arc::new(store::MemoryStore::default());
         let store = Store::new(objects.clone(), "memory".into(), LONG_RETRY);
-        Self { objects, store, partitions: 1, mode: RunMode::Incremental, members: None, now_ms: START_MS, bug: None }
+        Self {
+            objects,
+            store,
+            partitions: 1,
+            mode: RunMode::Incremental,
+            members: None,
+            now_ms: START_MS,
+            bug: None,
+            loses_cuts: false,
+        }
     }
 
     fn run_during(
@@ -128,7 +146,8 @@ impl Backups {
         self.store = Store::new(self.objects.clone(), "memory".into(), LONG_RETRY);
         let run = Run::begin(&self.store, id, facts, self.partitions, self.mode)?;
         let at = (node, fleet.nodes[node].connect(0));
-        let mut reader = Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, meanwhile };
+        let mut reader =
+            Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, loses_cuts: self.loses_cuts, meanwhile };
         run.check_origin(&mut reader, None)?;
         let worked = run.copy_all(&mut reader, |pass, reader| run.work(pass, reader));
         run.finish(worked, self.now_ms)
@@ -178,10 +197,11 @@ fn write(fleet: &mut Fleet, node: usize, commands: &str) -> Vec<String> {
     replies
 }
 
-/// Ends the cut of the first node's run, as a later cut would.
+/// Ends the views of all cuts on all nodes.
 fn lose_cut(fleet: &Fleet) {
-    let cuts = &fleet.nodes[0].node.backups.cuts;
-    cuts.end(cuts.begin(0, 0));
+    for cuts in fleet.nodes.iter().map(|node| &node.node.backups.cuts) {
+        cuts.with_views().into_iter().for_each(|cut| cuts.end(cut));
+    }
 }
 
 fn string(text: &str) -> Value {
@@ -222,8 +242,8 @@ fn random_write(random: &mut Random, model: &mut Keys) -> String {
 
 /// Writes while one node is cut off, and then backs up through that node while another one is. Returns whether every
 /// run had exactly the acknowledged writes.
-fn survives_faults(seed: u64, bug: Option<Bug>) -> bool {
-    let (mut fleet, mut backups, mut random) = (tiny_pages(3), Backups { bug, ..Backups::new() }, Random(seed));
+fn survives_faults(seed: u64, mut backups: Backups) -> bool {
+    let (mut fleet, mut random) = (tiny_pages(3), Random(seed));
     let (mut model, mut history) = (Keys::new(), Vec::new());
     for _ in 0..6 {
         let stale = random.below(3);
@@ -248,14 +268,17 @@ fn survives_faults(seed: u64, bug: Option<Bug>) -> bool {
 #[test]
 #[ignore = "slow"]
 fn every_run_has_the_acknowledged_writes_although_its_node_has_missed_them() {
-    (0..6).for_each(|seed| assert!(survives_faults(seed, None), "seed {seed}"));
+    for loses_cuts in [false, true] {
+        (0..6).for_each(|seed| assert!(survives_faults(seed, Backups { loses_cuts, ..Backups::new() }), "seed {seed}"));
+    }
 }
 
 #[test]
 #[ignore = "slow"]
 fn seeds_catch_a_run_that_asks_no_majority() {
     for bug in [Bug::ListsOneReplica, Bug::ReadsOneReplica] {
-        assert!((0..6).any(|seed| !survives_faults(seed, Some(bug))), "{bug:?}");
+        let backups = || Backups { bug: Some(bug), loses_cuts: true, ..Backups::new() };
+        assert!((0..6).any(|seed| !survives_faults(seed, backups())), "{bug:?}");
     }
 }
 
@@ -312,8 +335,8 @@ fn words(numbers: impl Iterator<Item = usize>, word: impl Fn(usize) -> String) -
     numbers.map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica. The
-/// standalone node loses its cuts, and so reads the keys while they change too.
+/// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica. Each
+/// run loses its cuts, and so reads the keys while they change.
 #[test]
 #[ignore = "slow"]
 fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {

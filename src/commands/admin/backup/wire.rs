@@ -4,10 +4,12 @@
 //! number    unsigned LEB128                  bytes  number │ so many bytes
 //! hash      the upper 72 bits, big-endian    page   number │ number (version)
 //!
-//! CUT       number (the cut) │ number (its time) │ number (FLUSHALL marker) │ number (a member with a view)+
+//! CUT       number (the cut) │ number (its time) │ number (FLUSHALL marker) │ number (the node that has taken it) │
+//!           (number (of replicas) │ number (a replica with a view)*)+               for each partition
 //! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
+//!   since a cut  replica │ number (its keys) │ number (the next cursor) │ hash*
 //! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
-//!   at a cut  replica │ (bytes (stored name) │ bytes (object; none if absent))+      for the first that were wanted
+//!   at a cut  replica │ (bytes (stored name) │ u8 (1 if the last write wins) │ bytes (object; none if absent))+
 //! replica   number (routes fingerprint) │ number (replicas) │ number (FLUSHALL marker) │ number (eviction horizon)
 //! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
 //!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
@@ -68,6 +70,10 @@ fn take_clock(input: &mut Input<'_>) -> Option<Clock> {
     Clock::from_raw(input.number()?)
 }
 
+fn take_node_id(input: &mut Input<'_>) -> Option<NodeId> {
+    NodeId::checked(input.number()?)
+}
+
 /// The reply to CUT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TakenCut {
@@ -75,15 +81,22 @@ pub(crate) struct TakenCut {
     pub(crate) unix_ms: u64,
     /// The marker of the last FLUSHALL before it.
     pub(crate) flushed_to: Clock,
-    /// The members whose views count.
-    pub(crate) members: Vec<NodeId>,
+    /// The node through which it is read.
+    pub(crate) nearest: NodeId,
+    /// For each partition, the replicas whose views count, in the order of the ring. Slow ones come last.
+    pub(crate) replicas: Vec<Vec<NodeId>>,
 }
 
 impl TakenCut {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        let numbers = [self.id.number(), self.unix_ms, self.flushed_to.raw()].into_iter();
-        numbers.chain(self.members.iter().map(|node| node.raw())).for_each(|number| put_varint(&mut out, number));
+        for number in [self.id.number(), self.unix_ms, self.flushed_to.raw(), self.nearest.raw()] {
+            put_varint(&mut out, number);
+        }
+        for replicas in &self.replicas {
+            put_varint(&mut out, replicas.len() as u64);
+            replicas.iter().for_each(|node| put_varint(&mut out, node.raw()));
+        }
         out
     }
 
@@ -93,7 +106,8 @@ impl TakenCut {
             id: CutId::new(input.number()?)?,
             unix_ms: input.number()?,
             flushed_to: take_clock(&mut input)?,
-            members: input.all(|input| NodeId::checked(input.number()?))?,
+            nearest: take_node_id(&mut input)?,
+            replicas: input.all(|input| (0..input.number::<u8>()?).map(|_| take_node_id(input)).collect())?,
         })
     }
 }

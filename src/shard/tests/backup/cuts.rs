@@ -225,7 +225,9 @@ fn a_read_of_a_cut_refuses_bad_arguments() {
     for (command, cause) in [
         ("VERSIONS 1 0 0 x", "positive number"),
         ("VERSIONS 1 0 0 0", "positive number"),
-        ("VERSIONS 1 0 0 1 2", "syntax"),
+        ("VERSIONS 1 0 0 1 2 3", "syntax"),
+        ("CUT 7 RENEW", "syntax"),
+        ("CUT 7 END x", "a number"),
         ("VERSIONS 1 0 0 7", "NOCUT the cut is unknown"),
         ("KEYS 1 0 x 7", "malformed"),
         ("KEYS 1 0 \u{1}ab 7", "NOCUT the cut is unknown"),

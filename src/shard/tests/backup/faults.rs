@@ -245,12 +245,13 @@ fn a_resumed_run_whose_layers_are_replaced_is_no_lost_manifest() {
 #[test]
 fn an_unreadable_key_keeps_its_last_version_and_is_reported() {
     // A cut's reader learns a key's name from its record.
-    keeps_and_reports_unreadable_keys(1, "a key of partition 0: ERR");
-    keeps_and_reports_unreadable_keys(3, "key \"{06S}c\" of database 0: ERR");
+    keeps_and_reports_unreadable_keys(1, false, "a key of partition 0: ERR");
+    keeps_and_reports_unreadable_keys(3, false, "a key of partition 0: ERR");
+    keeps_and_reports_unreadable_keys(3, true, "key \"{06S}c\" of database 0: ERR");
 }
 
-fn keeps_and_reports_unreadable_keys(nodes: usize, cause: &str) {
-    let (mut fleet, mut backups) = (Fleet::new(nodes, 1), Backups::new());
+fn keeps_and_reports_unreadable_keys(nodes: usize, loses_cuts: bool, cause: &str) {
+    let (mut fleet, mut backups) = (Fleet::new(nodes, 1), Backups { loses_cuts, ..Backups::new() });
     write(&mut fleet, 0, "MSET {06S}a old {06S}b old");
     backups.run(&mut fleet, 0);
     for round in 0..8 {

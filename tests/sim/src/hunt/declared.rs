@@ -31,6 +31,12 @@ pub const AIMED: &[(&str, &str)] = &[
     ("context-misses-copy", "aimed"),
     ("plain-multi-runs-per-key", "aimed"),
     ("multi-with-message-tears", "aimed"),
+    ("links-carry-no-markers", "backups"),
+    ("one-view-is-enough", "backups"),
+    ("cut-aborts-intents", "backups"),
+    ("cut-commits-intents", "backups"),
+    ("lost-cut-counts", "backups"),
+    ("intent-is-not-read-again", "backups"),
 ];
 
 /// The first of `count` seeds of a workload that fails with the bug and passes without it.
