@@ -24,11 +24,13 @@ pub(crate) mod cluster;
 mod collection;
 mod credentials;
 mod cut;
+pub(crate) mod cut_keys;
 mod cut_reader;
 mod partition;
 pub(crate) mod retention;
 pub(crate) mod run;
 pub(crate) mod schedule;
+mod scratch;
 mod scrub;
 pub(crate) mod session;
 #[cfg(feature = "testing")]

@@ -49,7 +49,7 @@ pub(crate) trait Cluster: Client {
 }
 
 /// Repeats an exchange a few times while some reply is a transient error.
-pub(super) fn retry_transient<C: Client>(
+pub(crate) fn retry_transient<C: Client>(
     cluster: &mut C,
     exchange: impl Fn(&mut C) -> Result<Vec<Reply>, BackupError>,
 ) -> Result<Vec<Reply>, BackupError> {

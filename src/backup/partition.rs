@@ -8,6 +8,7 @@
 //! the read may miss the newest, so the entry is [`UNCERTAIN`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
@@ -27,6 +28,10 @@ use crate::commands::backup::wire::{self, Input};
 
 /// A partition is tried this often. That outlasts the failure detector, and a handoff.
 pub(super) const ATTEMPTS_MAX: usize = 15;
+/// The cut counts as lost after so many attempts at a partition, because too few of its views answer.
+pub(super) const CUT_ATTEMPTS_MAX: usize = 5;
+/// The time between two attempts at a partition.
+pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 /// After so many attempts with different replicas, the run goes on without the keys that cannot be read.
 const STRICT_ATTEMPTS: usize = 2;
 /// Each run reads the indexes of all layers. With more, the next layer takes the place of all above the base.

@@ -22,7 +22,7 @@ use super::cluster::Cluster;
 use super::cut::Cut;
 use super::layer::Layer;
 use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId, StoredRun};
-use super::partition::{ATTEMPTS_MAX, PartitionCopy};
+use super::partition::{ATTEMPT_PAUSE, ATTEMPTS_MAX, CUT_ATTEMPTS_MAX, PartitionCopy};
 use super::scrub::{Scrub, StoredLayers};
 use super::store::Store;
 use crate::bugs;
@@ -31,10 +31,6 @@ use crate::config::backup::RUN_TIME_MAX;
 const CHECKPOINT_EVERY_MS: u64 = 10_000;
 /// A run that has lost so many cuts is stored as not consistent.
 const PASSES_MAX: usize = 3;
-/// The cut counts as lost after so many attempts at a partition, because too few of its views answer.
-const CUT_ATTEMPTS_MAX: usize = 5;
-/// The time between two attempts at a partition.
-const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunMode {

@@ -1,15 +1,15 @@
 //! Runs for the simulator: on one thread, through a connection that it provides, and into a store in memory.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+use annulus_rdb::Spool;
 
 use super::cluster::{self, Client, Cluster};
 use super::contents::{self, BackedUpKey};
 use super::manifest::RunId;
 use super::run::{Run, RunMode};
-use super::store::{Fault, FaultKind, LONG_RETRY, Objects, Store};
-use super::{BackupError, schedule};
+use super::store::Store;
+use super::{BackupError, schedule, scratch};
 use crate::client::{Pipeline, Reply};
 use crate::node::Node;
 
@@ -26,10 +26,15 @@ pub trait BackupConnection {
 }
 
 /// The backups of a simulated cluster.
-#[derive(Default)]
 pub struct SimulatedBackups {
-    objects: Arc<MemoryObjects>,
+    store: Store,
     last_run_ms: u64,
+}
+
+impl Default for SimulatedBackups {
+    fn default() -> Self {
+        Self { store: scratch::open(Spool::in_memory()), last_run_ms: 0 }
+    }
 }
 
 /// A run that was stored.
@@ -52,9 +57,9 @@ impl SimulatedBackups {
     ) -> Result<SimulatedRun, String> {
         self.last_run_ms = connection.now_ms().max(self.last_run_ms + 1);
         let id = RunId { began_ms: self.last_run_ms, random: 0 };
-        let store = Store::new(self.objects.clone(), "memory".into(), LONG_RETRY);
+        let store = &self.store;
         let partitions = node.map.partitions() as usize;
-        let run = Run::begin(&store, id, schedule::facts_of(node), partitions, RunMode::Incremental);
+        let run = Run::begin(store, id, schedule::facts_of(node), partitions, RunMode::Incremental);
         let run = run.map_err(|error| error.to_string())?;
         let mut session = Session { node, connection, time_per_byte };
         let worked = run.copy_all(&mut session, |pass, session| run.work(pass, session));
@@ -65,7 +70,7 @@ impl SimulatedBackups {
                 keys.push(key);
                 Ok::<_, BackupError>(())
             };
-            contents::read_partition(&store, stored.manifest(), partition, add).expect("a stored run can be read");
+            contents::read_partition(store, stored.manifest(), partition, add).expect("a stored run can be read");
         }
         assert_eq!(keys.len() as u64, stored.manifest().keys(), "a manifest counts its keys");
         Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), keys })
@@ -103,40 +108,5 @@ impl Client for Session<'_> {
 
     fn pause(&mut self, time: Duration) {
         self.connection.pause(time);
-    }
-}
-
-#[derive(Default)]
-struct MemoryObjects(Mutex<BTreeMap<String, Vec<u8>>>);
-
-impl MemoryObjects {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
-        self.0.lock().expect("one thread uses it")
-    }
-}
-
-impl Objects for MemoryObjects {
-    fn put(&self, name: &str, content: &[u8]) -> Result<(), Fault> {
-        self.lock().insert(name.to_owned(), content.to_vec());
-        Ok(())
-    }
-
-    fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
-        self.lock().get(name).cloned().ok_or_else(|| Fault { kind: FaultKind::Missing, text: "missing".to_owned() })
-    }
-
-    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Fault> {
-        let objects = self.lock();
-        let below = objects.iter().filter(|(name, _)| name.starts_with(directory));
-        Ok(below.map(|(name, content)| (name.clone(), content.len() as u64)).collect())
-    }
-
-    fn delete(&self, name: &str) -> Result<(), Fault> {
-        self.lock().remove(name);
-        Ok(())
-    }
-
-    fn wait(&self, _: Duration) -> Duration {
-        Duration::ZERO
     }
 }
