@@ -26,6 +26,7 @@ mod credentials;
 mod cut;
 pub(crate) mod cut_keys;
 mod cut_reader;
+pub(crate) mod delta;
 mod partition;
 pub(crate) mod retention;
 pub(crate) mod run;
@@ -40,7 +41,7 @@ pub(crate) mod target;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-pub(crate) use annulus_backup_format::{BackupError, contents, layer, manifest, salvage, spool, store};
+pub(crate) use annulus_backup_format::{BackupError, catalog, contents, layer, manifest, salvage, spool, store};
 
 use crate::config::backup::Target;
 use backend::Backend;

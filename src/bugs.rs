@@ -68,6 +68,12 @@ pub(crate) const CUT_COMMITS_INTENTS: Bug = Bug::new("cut-commits-intents");
 /// The next run does not read a key with an intent again, so it keeps the before-image of a batch that has committed.
 pub(crate) const INTENT_IS_NOT_READ_AGAIN: Bug = Bug::new("intent-is-not-read-again");
 
+/// A delta does not read the keys that had an intent in the run before it.
+pub(crate) const DELTA_FORGETS_INTENTS: Bug = Bug::new("delta-forgets-intents");
+
+/// A delta asks one replica for its changes, and misses a write that only another has listed.
+pub(crate) const DELTA_LISTS_ONE_REPLICA: Bug = Bug::new("delta-lists-one-replica");
+
 const ALL: &[Bug] = &[
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
@@ -78,6 +84,8 @@ const ALL: &[Bug] = &[
     CUT_ABORTS_INTENTS,
     CUT_COMMITS_INTENTS,
     INTENT_IS_NOT_READ_AGAIN,
+    DELTA_FORGETS_INTENTS,
+    DELTA_LISTS_ONE_REPLICA,
     CUT_SPLITS_TRANSACTION,
     CUT_SPLITS_FLUSH,
     LOST_CUT_COUNTS,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_net::resp::{Protocol, writer};
 
-use super::manifest::{Manifest, StoredRun};
+use super::catalog::{Catalog, RunSummary};
 use super::run::RunMode;
 use super::store::{LONG_RETRY, SHORT_RETRY};
 use super::{BackupError, contents, schedule};
@@ -69,29 +69,29 @@ fn answer(node: &Node, action: BackupAction, protocol: Protocol, out: &mut Vec<u
     Ok(())
 }
 
-fn row(stored: &StoredRun, protocol: Protocol) -> Fields {
-    let manifest = stored.manifest();
-    let new = manifest.layers().filter(|(layer, _)| layer.run.began_ms == manifest.run.began_ms);
+fn row(summary: &RunSummary, protocol: Protocol) -> Fields {
     Fields::new(protocol)
-        .text("run", manifest.run)
-        .text("began", manifest.run.time())
-        .number("seconds", manifest.ended_ms.saturating_sub(manifest.run.began_ms).div_ceil(1000))
-        .number("keys", manifest.keys())
-        .number("bytes", manifest.layers().map(|(_, bytes)| bytes).sum())
-        .number("new_bytes", new.map(|(_, bytes)| bytes).sum())
-        .number("unreadable_keys", manifest.unreadable_keys())
-        .flag("consistent", stored.cut_ms().is_some())
+        .text("run", summary.run)
+        .text("began", summary.run.time())
+        .number("seconds", summary.ended_ms.saturating_sub(summary.run.began_ms).div_ceil(1000))
+        .number("keys", summary.keys)
+        .number("bytes", summary.bytes)
+        .number("new_bytes", summary.new_bytes)
+        .number("unreadable_keys", summary.unreadable_keys)
+        .flag("consistent", summary.cut_ms.is_some())
+        .flag("delta", summary.base.is_some())
 }
 
 /// A run whose manifest is damaged has the field `error` instead of its figures.
 pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
     let (store, mut rows) = (super::open_store(target, SHORT_RETRY)?, Vec::new());
-    for run in Manifest::list(&store)? {
-        match StoredRun::read(&store, run) {
+    let catalog = Catalog::list(&store)?;
+    for &run in catalog.runs() {
+        match catalog.summary(run) {
             Err(error @ BackupError::Damaged(..)) => {
                 rows.push(Fields::new(protocol).text("run", run).text("began", run.time()).text("error", error));
             }
-            stored => rows.push(row(&stored?, protocol)),
+            summary => rows.push(row(&summary?, protocol)),
         }
     }
     writer::array_header(out, rows.len());
@@ -100,7 +100,8 @@ pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Re
 }
 
 pub(crate) fn verify(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
-    let verified = contents::verify(&super::open_store(target, LONG_RETRY)?)?;
+    let store = super::open_store(target, LONG_RETRY)?;
+    let verified = contents::verify(&store)?;
     if verified.runs == 0 {
         return Err(BackupError::Refused(format!("{target} has no backup")));
     }
@@ -110,7 +111,14 @@ pub(crate) fn verify(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> 
             Some(BackupError::Damaged(..)) => "`annulus admin backup now full` makes a backup that needs none of them",
             _ => "the newest run needs none of them",
         };
-        return Err(BackupError::Refused(format!("damaged objects: {count}; {}; {advice}", shown.join("; "))));
+        let mut text = format!("damaged objects: {count}; {}; {advice}", shown.join("; "));
+        let catalog = Catalog::list(&store)?;
+        if let Some(newest) = catalog.runs().last()
+            && let Some((_, Some(intact))) = catalog.find_damaged_delta(*newest)?
+        {
+            text += &format!("; the newest run that needs no damaged delta is {intact}");
+        }
+        return Err(BackupError::Refused(text));
     }
     verified.fault_of_newest.map_or(Ok(()), Err)?;
     Fields::new(protocol).number("runs", verified.runs as u64).number("keys_of_newest", verified.keys).write(out);

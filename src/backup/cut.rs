@@ -149,6 +149,11 @@ impl Cut {
         let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), verb, count.as_bytes()]));
     }
 
+    /// Whether a node's view of a partition counts.
+    pub(super) fn has_view(&self, node: NodeId, partition: u16) -> bool {
+        self.taken.replicas[usize::from(partition)].contains(&node)
+    }
+
     /// Sends VERSIONS or KEYS to a replica's view.
     fn ask(
         &self,

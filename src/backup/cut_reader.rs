@@ -48,14 +48,14 @@ pub(super) struct MergedKey {
 }
 
 /// A key that had a value at the cut.
-enum StoredKey<'a> {
+pub(super) enum StoredKey<'a> {
     /// Strings, or a small collection.
     Small(Vec<Sibling>),
     Large(Box<StoredTree<'a>>),
 }
 
 /// A large collection, with the pages that were read last.
-struct StoredTree<'a> {
+pub(super) struct StoredTree<'a> {
     reader: CutReader<'a>,
     name: Vec<u8>,
     tree: Tree,
@@ -66,6 +66,31 @@ impl MergedKey {
     /// Whether the key may get another value without getting another version (rule BK7).
     pub(super) fn has_intent(&self) -> bool {
         Intent::is_in(&self.object) && !bugs::INTENT_IS_NOT_READ_AGAIN.is_on()
+    }
+
+    /// Writes it into a layer, given its value and its fingerprint. Returns whether it exists.
+    pub(super) fn write(
+        &self,
+        cluster: &mut dyn Client,
+        (id, fingerprint): (EntryId, u64),
+        value: Option<StoredKey<'_>>,
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<bool, BackupError> {
+        let fingerprint = if self.has_intent() { UNCERTAIN } else { fingerprint };
+        let key = CopiedKey { id, fingerprint, name: &self.name };
+        match value {
+            Some(StoredKey::Small(siblings)) => {
+                key.write(&KeyContent::Siblings(siblings), &BTreeSet::new(), writer).map(|()| true)
+            }
+            Some(StoredKey::Large(mut tree)) => {
+                let top = tree.top(cluster)?;
+                collection::write_key(cluster, &mut *tree, &key, Some(top), writer)
+            }
+            None => {
+                writer.retain(id, |_| false);
+                Ok(false)
+            }
+        }
     }
 }
 
@@ -98,30 +123,10 @@ impl<'a> CutReader<'a> {
         (0..wanted.len()).map(merge).collect()
     }
 
-    /// Writes a key with its fingerprint into a layer. Returns whether it exists.
-    pub(super) fn write_key(
-        self,
-        cluster: &mut dyn Client,
-        (id, fingerprint): (EntryId, u64),
-        merged: &MergedKey,
-        writer: &mut LayerWriter<'_>,
-    ) -> Result<bool, BackupError> {
-        let fingerprint = if merged.has_intent() { UNCERTAIN } else { fingerprint };
-        let key = CopiedKey { id, fingerprint, name: &merged.name };
-        let resolved = self.resolve(cluster, merged)?;
-        match self.decode(&merged.name, &resolved, cluster.now_ms())? {
-            Some(StoredKey::Small(siblings)) => {
-                key.write(&KeyContent::Siblings(siblings), &BTreeSet::new(), writer).map(|()| true)
-            }
-            Some(StoredKey::Large(mut tree)) => {
-                let top = tree.top(cluster)?;
-                collection::write_key(cluster, &mut *tree, &key, Some(top), writer)
-            }
-            None => {
-                writer.retain(id, |_| false);
-                Ok(false)
-            }
-        }
+    /// The value that a key had; `None` if it had none, or if that has expired.
+    pub(super) fn open(self, cluster: &mut dyn Client, key: &MergedKey) -> Result<Option<StoredKey<'a>>, BackupError> {
+        let resolved = self.resolve(cluster, key)?;
+        self.decode(&key.name, &resolved, cluster.now_ms())
     }
 
     /// The object that a command would get: without an intent, and without the values that were removed or have lost.

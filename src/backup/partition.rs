@@ -37,11 +37,11 @@ const STRICT_ATTEMPTS: usize = 2;
 /// Each run reads the indexes of all layers. With more, the next layer takes the place of all above the base.
 const LAYERS_MAX: usize = 48;
 /// One pipeline reads so many keys, or so many bytes. A client's request may wait behind them.
-const BATCH_KEYS: usize = 32;
+pub(super) const BATCH_KEYS: usize = 32;
 const BATCH_BYTES: u64 = 256 << 10;
 /// The rate counts a key as at least so many bytes, and a listed version as so many.
 pub(super) const READ_BYTES_MIN: usize = 1 << 10;
-const LISTED_BYTES: usize = 16;
+pub(super) const LISTED_BYTES: usize = 16;
 
 /// A key that some replica has listed.
 #[derive(Debug, Clone, Copy)]
@@ -423,7 +423,8 @@ impl<'a> PartitionCopy<'a> {
                 if key.has_intent() {
                     self.intents.push(id);
                 }
-                match reader.write_key(self.cluster, (id, fingerprint), key, writer) {
+                let value = reader.open(self.cluster, key);
+                match value.and_then(|value| key.write(self.cluster, (id, fingerprint), value, writer)) {
                     Ok(exists) => self.absent += usize::from(!exists),
                     Err(error) => self.skip(id, error, writer)?,
                 }

@@ -4,6 +4,8 @@
 //! run always stays. A run in progress loses nothing: it takes less than a day, and builds on the newest at its start,
 //! or on a checkpoint of the last day.
 //!
+//! The deltas of a chain go together with its base, and before it.
+//!
 //! A bucket may lock objects for some time. Those that it does not delete are passed over, and tried again after each run.
 //!
 //! Invariant: no layer is deleted while a stored manifest or checkpoint names it, or while a manifest cannot be read.
@@ -11,7 +13,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use annulus_backup_format::delta;
+
 use super::BackupError;
+use super::catalog::Catalog;
 use super::layer::Layer;
 use super::manifest::{Checkpoint, Manifest, RunId};
 use super::scrub::StoredLayers;
@@ -99,6 +104,45 @@ fn layers_of(manifest: &Manifest) -> impl Iterator<Item = Layer> {
     manifest.layers().map(|(layer, _)| layer)
 }
 
+/// Deletes the deltas whose bases are older than a run, and the packs that no delta needs. Returns the bases that have to
+/// stay, because the store has refused to delete one of their deltas.
+fn delete_deltas(
+    store: &Store,
+    catalog: &Catalog<'_>,
+    oldest_kept: Option<RunId>,
+    running_from_ms: u64,
+    deletes: &mut Deletes,
+) -> Result<BTreeSet<RunId>, BackupError> {
+    let mut kept: BTreeSet<RunId> = catalog.runs().iter().copied().filter(|run| catalog.is_delta(*run)).collect();
+    let mut old = Vec::new();
+    for &run in &kept {
+        let base = match catalog.summary(run) {
+            Err(BackupError::Damaged(..)) => None,
+            summary => summary?.base,
+        };
+        if Some(base.unwrap_or(run)) >= oldest_kept {
+            break;
+        }
+        old.push((run, base));
+    }
+    let mut locked_bases = BTreeSet::new();
+    // A delta needs the earlier ones of its chain.
+    for (run, base) in old.into_iter().rev() {
+        let name = catalog.manifest_name(run);
+        if base.is_some_and(|base| locked_bases.contains(&base)) || !deletes.attempt(&name, || store.delete(&name))? {
+            locked_bases.extend(base);
+        } else {
+            kept.remove(&run);
+        }
+    }
+    for (run, name) in delta::list_packs(store)? {
+        if run.began_ms < running_from_ms && !kept.contains(&run) {
+            deletes.attempt(&name, || store.delete(&name))?;
+        }
+    }
+    Ok(locked_bases)
+}
+
 fn delete_unneeded(
     store: &Store,
     config: &BackupConfig,
@@ -110,11 +154,12 @@ fn delete_unneeded(
     let mut needed = BTreeSet::new();
     // The checkpoints come first, because a run writes its manifest before it deletes its checkpoint.
     let checkpoints = Checkpoint::list(store)?;
-    let listed = Manifest::list(store)?;
+    let catalog = Catalog::list(store)?;
+    let listed: Vec<RunId> = catalog.runs().iter().copied().filter(|run| !catalog.is_delta(*run)).collect();
     for Checkpoint { run, manifest } in checkpoints {
         let has_expired = manifest.as_ref().map_or(run.began_ms, |saved| saved.ended_ms) < running_from_ms;
         // A run that has a manifest has failed to delete its checkpoint, or is about to delete it.
-        let is_deleted = (has_expired || listed.contains(&run))
+        let is_deleted = (has_expired || catalog.runs().contains(&run))
             && deletes.attempt(&format!("the checkpoint {run}"), || Checkpoint::delete(store, run))?;
         // Another run may have resumed a checkpoint that has not expired.
         if !is_deleted || !has_expired {
@@ -141,10 +186,11 @@ fn delete_unneeded(
             Err(error) => return Err(error),
         }
     }
+    let bases = delete_deltas(store, &catalog, listed.get(runs.len()).copied(), running_from_ms, deletes)?;
     let mut locked = Vec::new();
     for run in &runs {
         let name = run.manifest_name();
-        if !deletes.attempt(&name, || store.delete(&name))? {
+        if bases.contains(run) || !deletes.attempt(&name, || store.delete(&name))? {
             locked.push(*run);
         }
     }

@@ -9,20 +9,22 @@
 //!
 //! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::placement::route::Routes;
+use annulus_engine::CutId;
+use annulus_object::Clock;
 
 use super::BackupError;
 use super::cluster::Cluster;
 use super::cut::Cut;
 use super::layer::Layer;
 use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId, StoredRun};
-use super::partition::{ATTEMPT_PAUSE, ATTEMPTS_MAX, CUT_ATTEMPTS_MAX, PartitionCopy};
+use super::partition::{ATTEMPT_PAUSE, ATTEMPTS_MAX, CUT_ATTEMPTS_MAX, PartitionCopy, Source};
 use super::scrub::{Scrub, StoredLayers};
 use super::store::Store;
 use crate::bugs;
@@ -62,11 +64,14 @@ pub(crate) struct Pass {
     loss: OnceLock<String>,
     /// The first partition that no worker has taken.
     next: AtomicUsize,
+    /// By partition.
+    sources: Mutex<BTreeMap<usize, Source>>,
 }
 
 impl Pass {
     fn begin(cluster: &mut dyn Cluster, number: usize) -> Result<Self, BackupError> {
-        let mut pass = Self { number, cut: None, loss: OnceLock::new(), next: AtomicUsize::new(0) };
+        let mut pass =
+            Self { number, cut: None, loss: OnceLock::new(), next: AtomicUsize::new(0), sources: Mutex::default() };
         let view = cluster.node().view.get();
         if view.is_standalone() || view.routes.supports(Feature::Cuts) {
             match Cut::take(cluster)? {
@@ -88,21 +93,41 @@ impl Pass {
             tracing::warn!(why, "a backup has lost its cut");
             why
         });
-        self.end_cut(cluster);
+        self.end_cut(cluster, Duration::ZERO);
     }
 
-    fn end_cut(&self, cluster: &mut dyn Cluster) {
+    fn end_cut(&self, cluster: &mut dyn Cluster, changes_for: Duration) {
         if let Some(cut) = &self.cut {
-            cut.end(cluster, Duration::ZERO);
+            cut.end(cluster, changes_for);
         }
+    }
+
+    fn sources(&self) -> MutexGuard<'_, BTreeMap<usize, Source>> {
+        self.sources.lock().expect("a panic ends the process")
+    }
+
+    /// Call it when all partitions are copied.
+    fn as_read(&self, cut: &Cut) -> Consistency {
+        let sources = std::mem::take(&mut *self.sources()).into_values().collect();
+        Consistency::OneCut(ReadCut { id: cut.id(), unix_ms: cut.unix_ms(), flushed_to: cut.flushed_to(), sources })
     }
 }
 
+/// A cut of which a run has read every partition.
+#[derive(Debug, Clone)]
+pub(crate) struct ReadCut {
+    pub(super) id: CutId,
+    unix_ms: u64,
+    /// The marker of the last FLUSHALL before it.
+    pub(super) flushed_to: Clock,
+    /// By partition.
+    pub(super) sources: Vec<Source>,
+}
+
 /// Whether all keys of a run are of one moment.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Consistency {
-    /// They are, and this is its time in Unix milliseconds.
-    OneCut(u64),
+    OneCut(ReadCut),
     /// They are not, because the cluster has not finished its upgrade to a version that takes cuts.
     KeyByKey,
     /// They are not, for this cause.
@@ -128,7 +153,7 @@ impl Progress {
     }
 }
 
-fn warn_of_leftovers(deleted: Result<(), BackupError>) {
+pub(super) fn warn_of_leftovers(deleted: Result<(), BackupError>) {
     if let Err(error) = deleted {
         tracing::warn!(%error, "the leftovers of a backup cannot be deleted now");
     }
@@ -204,24 +229,26 @@ impl<'a> Run<'a> {
         self.progress.lock().expect("a panic ends the process")
     }
 
-    /// Makes passes until one keeps its cut. `work` calls [`Run::work`], on any number of threads.
+    /// Makes passes until one keeps its cut. `work` calls [`Run::work`], on any number of threads. Afterwards the members
+    /// list the keys that change for some time, so that the next run may be a delta.
     pub(crate) fn copy_all(
         &self,
         cluster: &mut dyn Cluster,
+        changes_for: Duration,
         mut work: impl FnMut(&Pass, &mut dyn Cluster) -> Result<(), BackupError>,
     ) -> Result<Consistency, BackupError> {
         let mut number = 0;
         loop {
             let pass = Pass::begin(cluster, number)?;
             let worked = work(&pass, cluster);
-            pass.end_cut(cluster);
+            pass.end_cut(cluster, changes_for);
             worked?;
             number += 1;
             match (pass.loss.get(), &pass.cut) {
-                (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(Consistency::OneCut(cut.unix_ms())),
+                (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(pass.as_read(cut)),
                 (Some(_), _) if number < PASSES_MAX => {}
                 (Some(why), _) => return Ok(Consistency::CutsLost(why.clone())),
-                (None, Some(cut)) => return Ok(Consistency::OneCut(cut.unix_ms())),
+                (None, Some(cut)) => return Ok(pass.as_read(cut)),
                 (None, None) => return Ok(Consistency::KeyByKey),
             }
         }
@@ -278,7 +305,8 @@ impl<'a> Run<'a> {
                     cluster.pause(ATTEMPT_PAUSE)
                 }
                 Err(error) => return Err(error),
-                Ok((backup, _)) => {
+                Ok((backup, source)) => {
+                    pass.sources().insert(partition, source);
                     cut.inspect(|cut| cut.release(number));
                     return Ok(backup);
                 }
@@ -329,7 +357,7 @@ impl<'a> Run<'a> {
         manifest.layers().try_for_each(|(layer, bytes)| stored.check(self.store, layer, bytes))?;
         let cut_ms = match consistency {
             // A key that the run could not read is of an earlier moment.
-            Consistency::OneCut(unix_ms) if manifest.unreadable_keys() == 0 => Some(*unix_ms),
+            Consistency::OneCut(cut) if manifest.unreadable_keys() == 0 => Some(cut.unix_ms),
             _ => None,
         };
         let run = StoredRun::new(manifest, cut_ms);

@@ -1,17 +1,20 @@
 //! Starts runs: at each multiple of `backup-every` after `backup-at`, on the reachable member with the lowest id.
 //!
 //! No election is needed. Two runs at once, as during a network partition, write different objects, and both are valid.
-//! The store tells a member that takes over whether a run is due, and every member the age of the newest backup.
+//! A scheduled run is a delta where it can be, and a run on request never is. The store tells a member that takes over whether a run is due, and every member the age of the newest backup.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::control_plane::users::USERS_SINCE_VERSION;
 use annulus_cluster::placement::route::Routes;
 use annulus_object::keyspace::Keyspace;
 
+use super::catalog::{Catalog, RunSummary};
 use super::cluster::Client;
+use super::delta::{CHAIN_TIME_MAX, Chain};
 use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId, StoredRun};
 use super::run::{Consistency, Pass, Run, RunMode};
 use super::session::{Pacer, Session};
@@ -33,6 +36,8 @@ const TICK: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// A run that has failed is repeated after this time, or after `backup-every`.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
+/// The members list changed keys for twice `backup-every`, and for so much longer.
+const CHANGES_MARGIN: Duration = Duration::from_secs(60);
 /// The nice value of a run's threads.
 const NICE: i32 = 10;
 
@@ -48,12 +53,13 @@ pub(crate) fn start(node: &Arc<Node>) {
 fn keep_schedule(node: &Node, target: &Target) {
     let (mut looked, mut not_before) = (None::<Instant>, Instant::now());
     let mut newest = None;
+    let mut chain = None;
     while node.phase() == Phase::Ready {
         let is_due = || is_due(node);
         if is_due() && Instant::now() >= not_before || looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
             looked = Some(Instant::now());
             look(node, target, &mut newest);
-            if is_due() && Instant::now() >= not_before && run(node, target, RunMode::Incremental).is_err() && is_due()
+            if is_due() && Instant::now() >= not_before && run_scheduled(node, target, &mut chain).is_err() && is_due()
             {
                 not_before = Instant::now() + RETRY_AFTER.min(node.config.backup.every.unwrap_or(RETRY_AFTER));
             }
@@ -71,13 +77,17 @@ fn is_due(node: &Node) -> bool {
     is_first && is_ready && period(node.backups.newest_ms.load(Ordering::Relaxed)) < period(unix_ms())
 }
 
-/// Learns the time of this cluster's newest backup, and the faults of the store. `newest` caches a manifest.
+/// Learns the time of this cluster's newest backup, and the faults of the store. `newest` caches the manifest of
+/// the last ordinary run.
 fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
     // A run in progress reports for itself.
     let Ok(_no_run) = node.backups.running.try_lock() else { return };
     let result = super::open_store(target, SHORT_RETRY).and_then(|store| {
-        let run = Manifest::list(&store)?.into_iter().rfind(|run| !run.is_in_future(unix_ms()));
-        if run.map_or(0, |run| run.began_ms) < node.backups.newest_ms.load(Ordering::Relaxed) {
+        let catalog = Catalog::list(&store)?;
+        let mut runs = catalog.runs().iter().copied().filter(|run| !run.is_in_future(unix_ms()));
+        let newest_ms = runs.clone().next_back().map_or(0, |run| run.began_ms);
+        let run = runs.rfind(|run| !catalog.is_delta(*run));
+        if newest_ms < node.backups.newest_ms.load(Ordering::Relaxed) {
             node.backups.errors().of_run = Some((unix_ms(), "the newest run has vanished from the store".to_owned()));
             tracing::error!(%target, "the newest backup has vanished");
         }
@@ -85,7 +95,9 @@ fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
             *newest = Manifest::newest(&store, unix_ms())?.filter(|manifest| !manifest.run.is_in_future(unix_ms()));
         }
         if let Some(own) = newest.as_ref().filter(|manifest| manifest.cluster.is_same(&facts_of(node))) {
-            return note_newest(node, own);
+            let delta = catalog.runs().iter().rfind(|run| catalog.is_delta(**run) && !run.is_in_future(unix_ms()));
+            note_newest(node, delta.map_or(own.run, |delta| own.run.max(*delta)));
+            return own.require_complete();
         }
         node.backups.newest_ms.store(0, Ordering::Relaxed);
         target::check_mounted(&node.config, &store)?;
@@ -96,10 +108,9 @@ fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
     node.backups.errors().of_store = error.map(|error| error.to_string());
 }
 
-fn note_newest(node: &Node, manifest: &Manifest) -> Result<(), BackupError> {
-    node.backups.newest_ms.store(manifest.run.began_ms, Ordering::Relaxed);
+fn note_newest(node: &Node, run: RunId) {
+    node.backups.newest_ms.store(run.began_ms, Ordering::Relaxed);
     target::note_backups(&node.config);
-    manifest.require_complete()
 }
 
 fn cluster_id(node: &Node) -> String {
@@ -127,22 +138,75 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
     }
 }
 
-/// Makes a run, after one that this node has in progress.
-pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<StoredRun, BackupError> {
-    let _one_at_a_time = node.backups.running.lock().expect("a panic ends the process");
-    let result = super::open_store(target, LONG_RETRY).and_then(|store| {
-        let (began, result) = (Instant::now(), back_up(node, &store, mode));
-        node.backups.uploaded_bytes.fetch_add(store.uploaded_bytes(), Ordering::Relaxed);
-        let (stored, consistency) = result?;
-        let manifest = stored.manifest();
-        note_newest(node, manifest)?;
-        let (run, keys, uploaded_bytes) = (manifest.run, manifest.keys(), store.uploaded_bytes());
-        if let Consistency::CutsLost(why) = consistency {
+/// Makes an ordinary run on request.
+pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<RunSummary, BackupError> {
+    run_alone(node, target, |store| run_ordinary(node, store, mode, Duration::ZERO).map(|(summary, _)| summary))
+}
+
+/// Adds a delta to the chain of this node's last scheduled run, or else makes an ordinary run that begins a new chain.
+fn run_scheduled(node: &Node, target: &Target, chain: &mut Option<Chain>) -> Result<RunSummary, BackupError> {
+    let last_chain = chain.take();
+    // Version 0.3 does not read deltas.
+    let is_finalized = node.view.get().finalized_version >= Feature::Cuts.since_version();
+    let every = node.config.backup.every.filter(|every| *every < CHAIN_TIME_MAX && is_finalized);
+    let changes_for = every.map_or(Duration::ZERO, |every| 2 * every + CHANGES_MARGIN);
+    run_alone(node, target, |store| {
+        let id = begin(node, store, RunMode::Incremental)?;
+        if let Some(last_chain) = last_chain.filter(|chain| chain.has_room_for(id)) {
+            let pacer = Pacer::new(Instant::now());
+            let mut session = Session::new(node, id, &pacer);
+            read_users_of_majority(&mut session)?;
+            match last_chain.add_delta(store, &mut session, id, changes_for, || facts_of(node)) {
+                Ok(longer) => return Ok(chain.insert(longer).last().clone()),
+                Err(error @ BackupError::Store(_)) => return Err(error),
+                Err(why) => tracing::info!(%why, "a backup cannot be a delta, and compares all keys"),
+            }
+        }
+        let (summary, new_chain) = run_ordinary(node, store, RunMode::Incremental, changes_for)?;
+        *chain = new_chain.filter(|_| every.is_some());
+        Ok(summary)
+    })
+}
+
+/// Makes an ordinary run. It fails if that is stored, but is incomplete or has lost its cuts.
+fn run_ordinary(
+    node: &Node,
+    store: &Store,
+    mode: RunMode,
+    changes_for: Duration,
+) -> Result<(RunSummary, Option<Chain>), BackupError> {
+    let (stored, consistency) = back_up(node, store, mode, changes_for)?;
+    let run = stored.manifest().run;
+    note_newest(node, run);
+    stored.manifest().require_complete()?;
+    let chain = match consistency {
+        Consistency::OneCut(read) => Chain::begin(&stored, read),
+        Consistency::KeyByKey => None,
+        Consistency::CutsLost(why) => {
             return Err(BackupError::Refused(format!("the run {run} is stored, but is not consistent: {why}")));
         }
-        let consistent = stored.cut_ms().is_some();
-        tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), consistent, "a backup is complete");
-        Ok(stored)
+    };
+    Ok((RunSummary::of(&stored), chain))
+}
+
+/// Makes a run after one that this node has in progress, and reports its result in the log and the status.
+fn run_alone(
+    node: &Node,
+    target: &Target,
+    make: impl FnOnce(&Store) -> Result<RunSummary, BackupError>,
+) -> Result<RunSummary, BackupError> {
+    let _one_at_a_time = node.backups.running.lock().expect("a panic ends the process");
+    let result = super::open_store(target, LONG_RETRY).and_then(|store| {
+        let began = Instant::now();
+        let result = make(&store);
+        let uploaded_bytes = store.uploaded_bytes();
+        node.backups.uploaded_bytes.fetch_add(uploaded_bytes, Ordering::Relaxed);
+        let summary = result?;
+        let RunSummary { run, keys, .. } = summary;
+        note_newest(node, run);
+        let (consistent, delta) = (summary.cut_ms.is_some(), summary.base.is_some());
+        tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), consistent, delta, "a backup is complete");
+        Ok(summary)
     });
     let of_run = result.as_ref().err().map(|error| (unix_ms(), error.to_string()));
     *node.backups.errors() = BackupErrors { of_store: None, of_run };
@@ -182,7 +246,8 @@ fn run_workers<'a>(run: &Run<'_>, pass: &Pass, connect: impl Fn() -> Session<'a>
     })
 }
 
-fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<(StoredRun, Consistency), BackupError> {
+/// Checks that a run may begin, and names it.
+fn begin(node: &Node, store: &Store, mode: RunMode) -> Result<RunId, BackupError> {
     if let Some(old) = node.view.get().older_than(SINCE_VERSION.into()) {
         return Err(BackupError::Refused(format!("a backup needs a newer version on node {old}: upgrade it")));
     }
@@ -199,12 +264,22 @@ fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<(StoredRun, Cons
     if mode != RunMode::Forced {
         target::check_mounted(&node.config, store)?;
     }
+    Ok(id)
+}
+
+fn back_up(
+    node: &Node,
+    store: &Store,
+    mode: RunMode,
+    changes_for: Duration,
+) -> Result<(StoredRun, Consistency), BackupError> {
+    let id = begin(node, store, mode)?;
     let pacer = Pacer::new(Instant::now());
     let mut session = Session::new(node, id, &pacer);
     read_users_of_majority(&mut session)?;
     let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     run.check_origin(&mut session, member_since_ms(node))?;
-    let worked = run.copy_all(&mut session, |pass, session| {
+    let worked = run.copy_all(&mut session, changes_for, |pass, session| {
         session.disconnect();
         run.set_facts(facts_of(node));
         run_workers(&run, pass, || Session::new(node, id, &pacer))

@@ -1,17 +1,23 @@
 //! Runs for the simulator: on one thread, through a connection that it provides, and into a store in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_rdb::Spool;
 
+use super::catalog::Catalog;
 use super::cluster::{self, Client, Cluster};
 use super::contents::{self, BackedUpKey};
+use super::delta::Chain;
 use super::manifest::RunId;
-use super::run::{Run, RunMode};
+use super::run::{Consistency, Run, RunMode};
 use super::store::Store;
 use super::{BackupError, schedule, scratch};
 use crate::client::{Pipeline, Reply};
 use crate::node::Node;
+
+/// The members list changed keys for so long after a run.
+const CHANGES_FOR: Duration = Duration::from_secs(60);
 
 /// A client's connection to the node that makes a run. Virtual time passes in its methods.
 pub trait BackupConnection {
@@ -29,11 +35,13 @@ pub trait BackupConnection {
 pub struct SimulatedBackups {
     store: Store,
     last_run_ms: u64,
+    /// The chain of the last run. It belongs to the process that has made that run.
+    chain: Option<(Arc<Node>, Chain)>,
 }
 
 impl Default for SimulatedBackups {
     fn default() -> Self {
-        Self { store: scratch::open(Spool::in_memory()), last_run_ms: 0 }
+        Self { store: scratch::open(Spool::in_memory()), last_run_ms: 0, chain: None }
     }
 }
 
@@ -43,6 +51,8 @@ impl Default for SimulatedBackups {
 pub struct SimulatedRun {
     /// Its manifest says that it is of one cut.
     pub is_consistent: bool,
+    /// It has read only the keys that were written since the last run.
+    pub is_delta: bool,
     /// All that a restore would get.
     pub keys: Vec<BackedUpKey>,
 }
@@ -51,21 +61,27 @@ impl SimulatedBackups {
     /// Makes a run that reads a byte in so much time, and reads it back. The error says why it has failed.
     pub fn run(
         &mut self,
-        node: &Node,
+        node: &Arc<Node>,
         connection: &mut dyn BackupConnection,
         time_per_byte: Duration,
     ) -> Result<SimulatedRun, String> {
-        self.last_run_ms = connection.now_ms().max(self.last_run_ms + 1);
-        let id = RunId { began_ms: self.last_run_ms, random: 0 };
-        let store = &self.store;
-        let partitions = node.map.partitions() as usize;
-        let run = Run::begin(store, id, schedule::facts_of(node), partitions, RunMode::Incremental);
-        let run = run.map_err(|error| error.to_string())?;
         let mut session = Session { node, connection, time_per_byte };
-        let worked = run.copy_all(&mut session, |pass, session| run.work(pass, session));
-        let stored = run.finish(worked, session.now_ms().max(id.began_ms)).map_err(|error| error.to_string())?;
+        let mut id = self.next_id(&session);
+        let last_chain =
+            self.chain.take().filter(|(leader, chain)| Arc::ptr_eq(leader, node) && chain.has_room_for(id));
+        let mut chain = last_chain.and_then(|(_, chain)| {
+            chain.add_delta(&self.store, &mut session, id, CHANGES_FOR, || schedule::facts_of(node)).ok()
+        });
+        let is_delta = chain.is_some();
+        if !is_delta {
+            id = self.next_id(&session);
+            chain = self.run_ordinary(&mut session, id).map_err(|error| error.to_string())?;
+        }
+        self.chain = chain.map(|chain| (Arc::clone(node), chain));
+        let store = &self.store;
+        let stored = Catalog::list(store).and_then(|catalog| catalog.open(id)).expect("a stored run can be opened");
         let mut keys = Vec::new();
-        for partition in 0..partitions {
+        for partition in 0..stored.manifest().partitions.len() {
             let add = |key| {
                 keys.push(key);
                 Ok::<_, BackupError>(())
@@ -73,7 +89,23 @@ impl SimulatedBackups {
             contents::read_partition(store, stored.manifest(), partition, add).expect("a stored run can be read");
         }
         assert_eq!(keys.len() as u64, stored.manifest().keys(), "a manifest counts its keys");
-        Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), keys })
+        Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), is_delta, keys })
+    }
+
+    fn next_id(&mut self, session: &Session<'_>) -> RunId {
+        self.last_run_ms = session.now_ms().max(self.last_run_ms + 1);
+        RunId { began_ms: self.last_run_ms, random: 0 }
+    }
+
+    fn run_ordinary(&self, session: &mut Session<'_>, id: RunId) -> Result<Option<Chain>, BackupError> {
+        let partitions = session.node.map.partitions() as usize;
+        let run = Run::begin(&self.store, id, schedule::facts_of(session.node), partitions, RunMode::Incremental)?;
+        let worked = run.copy_all(session, CHANGES_FOR, |pass, session| run.work(pass, session));
+        let stored = run.finish(worked.clone(), session.now_ms().max(id.began_ms))?;
+        Ok(match worked? {
+            Consistency::OneCut(read) => Chain::begin(&stored, read),
+            Consistency::KeyByKey | Consistency::CutsLost(_) => None,
+        })
     }
 }
 

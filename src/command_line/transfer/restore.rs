@@ -24,8 +24,9 @@ use super::removal::RestoredKeys;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown, sizes};
+use crate::backup::catalog::Catalog;
 use crate::backup::contents::{self, BackedUpKey};
-use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId, StoredRun};
+use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId};
 use crate::backup::salvage::Salvage;
 use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, unix_ms};
@@ -111,9 +112,10 @@ impl BackupFlags {
         let target =
             Target::parse(place, self.access.clone()).map_err(|why| AdminError::Usage(format!("--backup: {why}")))?;
         let store = crate::backup::open_store(&target, LONG_RETRY)?;
-        let mut runs = Manifest::list(&store)?;
+        let catalog = Catalog::list(&store)?;
+        let mut runs = catalog.runs().to_vec();
         if let Some(RunChoice::By(unix_s)) = self.at {
-            drop_runs_with_later_cuts(&store, &mut runs, unix_s)?;
+            drop_runs_with_later_cuts(&catalog, &mut runs, unix_s)?;
         }
         let is_chosen = |run: &&RunId| match self.at {
             None => !run.is_in_future(unix_ms()),
@@ -131,7 +133,7 @@ impl BackupFlags {
             }
         };
         let mut skipped_runs = Vec::new();
-        for lost in Manifest::lost(&store)?.iter().filter(is_chosen).filter(|lost| **lost > run) {
+        for lost in catalog.lost()?.iter().map(|(lost, _)| lost).filter(is_chosen).filter(|lost| **lost > run) {
             let text = format!("the store has data of the later run {lost}, but its manifest is missing");
             if !self.skip_damaged {
                 return Err(TransferError::Failed(format!(
@@ -140,8 +142,15 @@ impl BackupFlags {
             }
             skipped_runs.push(format!("{text}, so the run {run} takes its place"));
         }
+        if !self.skip_damaged
+            && let Some((error, intact)) = catalog.find_damaged_delta(run)?
+        {
+            let advice =
+                intact.map(|run| format!("; restore the newest run that needs no damaged delta with --at {run}"));
+            return Err(TransferError::Failed(format!("{error}{}", advice.unwrap_or_default())));
+        }
         let stored = loop {
-            match (StoredRun::read(&store, run), runs.iter().rfind(|older| **older < run)) {
+            match (catalog.open(run), runs.iter().rfind(|older| **older < run)) {
                 (Err(error @ BackupError::Damaged(..)), Some(older)) if self.skip_damaged => {
                     skipped_runs.push(format!("{error}, so the run {older} takes its place"));
                     run = *older;
@@ -151,6 +160,7 @@ impl BackupFlags {
             }
         };
         let consistency = match stored.cut_ms() {
+            Some(_) if self.skip_damaged => "all of one moment, unless damaged keys are skipped",
             Some(_) => "all of one moment",
             None => "each of its own moment, so it can have part of a transaction",
         };
@@ -159,7 +169,7 @@ impl BackupFlags {
             manifest.require_complete()?;
         }
         if self.at.is_none() {
-            require_unambiguous(&store, &runs, &manifest)?;
+            require_unambiguous(&catalog, &runs, &manifest)?;
         }
         eprintln!("annulus: the run {run} began at {}, and has {} keys, {consistency}", run.time(), manifest.keys());
         let is_whole = !self.keys_only && filter.flags.pattern.is_none() && filter.flags.database.is_none();
@@ -178,12 +188,12 @@ impl BackupFlags {
 
 /// Leaves out the newest runs that began before a time, but whose keys are of a later moment. A wrong FLUSHALL during a run
 /// makes such a one. The time at which a run began, as `backup list` shows it, still chooses that run.
-fn drop_runs_with_later_cuts(store: &Store, runs: &mut Vec<RunId>, unix_s: u64) -> Result<(), TransferError> {
+fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_s: u64) -> Result<(), TransferError> {
     while let Some(at) = runs.iter().rposition(|run| run.began_ms / 1000 <= unix_s) {
-        let cut_ms = match StoredRun::read(store, runs[at]) {
+        let cut_ms = match catalog.summary(runs[at]) {
             // The caller reports it.
             Err(BackupError::Damaged(..)) => None,
-            stored => stored?.cut_ms(),
+            summary => summary?.cut_ms,
         };
         if runs[at].began_ms / 1000 == unix_s || cut_ms.is_none_or(|cut_ms| cut_ms / 1000 <= unix_s) {
             break;
@@ -200,17 +210,17 @@ fn drop_runs_with_later_cuts(store: &Store, runs: &mut Vec<RunId>, unix_s: u64) 
 
 /// Refuses to take an empty run by default if an older one has keys, as after a FLUSHALL or the loss of a cache. It warns
 /// if an older one has ten times as many.
-fn require_unambiguous(store: &Store, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
+fn require_unambiguous(catalog: &Catalog<'_>, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
     const RUNS_MAX: usize = 200;
     for run in runs.iter().rev().filter(|run| **run < newest.run).take(RUNS_MAX) {
-        let keys = match Manifest::read(store, *run) {
+        let keys = match catalog.summary(*run) {
             Err(BackupError::Damaged(..)) if newest.keys() > 0 => continue,
             Err(error @ BackupError::Damaged(..)) => {
                 return Err(TransferError::Failed(format!(
                     "the newest run is empty, and {error}: choose one with --at"
                 )));
             }
-            older => older?.keys(),
+            older => older?.keys,
         };
         if keys > 10 * newest.keys() {
             let text = format!(

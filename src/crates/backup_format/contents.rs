@@ -11,8 +11,9 @@ use annulus_object::Database;
 use annulus_rdb::stream::{self, Builder};
 use annulus_rdb::{Blob, ExpiringField, Limits, Value};
 
+use crate::catalog::Catalog;
 use crate::layer::{Entry, EntryId, Index, KeyContent, Layer, LayerIndex};
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, StoredRun};
 use crate::store::Store;
 use crate::{BackupError, spool};
 
@@ -201,9 +202,16 @@ pub struct Verified {
 pub fn verify(store: &Store) -> Result<Verified, BackupError> {
     let (mut verified, mut checked) = (Verified::default(), BTreeSet::new());
     let Verified { runs, keys, fault_of_newest, damage } = &mut verified;
-    for run in Manifest::list(store)?.into_iter().rev() {
+    let catalog = Catalog::list(store)?;
+    for &run in catalog.runs().iter().rev() {
         *runs += 1;
-        let manifest = damage.note(Manifest::read(store, run))?;
+        if catalog.is_delta(run) {
+            damage.note(catalog.check_delta(run))?;
+            if *runs > 1 {
+                continue;
+            }
+        }
+        let manifest = damage.note(catalog.open(run))?.map(StoredRun::into_manifest);
         if let Some(manifest) = &manifest {
             for partition in 0..manifest.partitions.len() {
                 let count = |_| {
@@ -222,10 +230,10 @@ pub fn verify(store: &Store) -> Result<Verified, BackupError> {
             *fault_of_newest = damage.errors().next().or_else(|| manifest?.require_complete().err());
         }
     }
-    for run in Manifest::lost(store)? {
+    for (_, name) in catalog.lost()? {
         const LOST: &str = "is missing, although the store has data of that run";
-        damage.0.insert(run.manifest_name(), LOST);
-        *fault_of_newest = Some(BackupError::Damaged(run.manifest_name(), LOST));
+        damage.0.insert(name.clone(), LOST);
+        *fault_of_newest = Some(BackupError::Damaged(name, LOST));
     }
     Ok(verified)
 }

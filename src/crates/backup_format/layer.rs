@@ -18,7 +18,8 @@ use std::ops::RangeInclusive;
 use annulus_base::bytes::{put_bytes, put_varint};
 
 use crate::BackupError;
-use crate::manifest::RunId;
+use crate::manifest::{Manifest, RunId};
+use crate::packs::Packer;
 use crate::parts::{self, Input, Sibling};
 use crate::store::Store;
 
@@ -206,6 +207,15 @@ pub struct Entry<'a> {
 pub struct Index(pub BTreeMap<EntryId, (u64, usize)>);
 
 impl Index {
+    /// The index of a run's partition.
+    pub fn read(store: &Store, manifest: &Manifest, partition: usize) -> Result<Self, BackupError> {
+        let mut index = Self::default();
+        for (position, layer) in manifest.layers_of(partition).into_iter().enumerate() {
+            index.add_layer(position, &layer.read_index(store)?);
+        }
+        Ok(index)
+    }
+
     pub(crate) fn of(layers: &[(Layer, &LayerIndex)]) -> Self {
         let mut index = Self::default();
         layers.iter().enumerate().for_each(|(position, (_, changes))| index.add_layer(position, changes));
@@ -231,6 +241,8 @@ impl Index {
 /// Writes a layer on top of others.
 pub struct LayerWriter<'a> {
     store: &'a Store,
+    /// It takes the objects of a delta's layer.
+    packer: Option<&'a mut Packer>,
     layer: Layer,
     below: &'a Index,
     changes: BTreeMap<EntryId, u64>,
@@ -242,7 +254,17 @@ pub struct LayerWriter<'a> {
 impl<'a> LayerWriter<'a> {
     /// Begins an empty layer. No reader finds it before [`Self::finish`].
     pub fn new(store: &'a Store, layer: Layer, below: &'a Index) -> Self {
-        Self { store, layer, below, changes: BTreeMap::new(), data: Vec::new(), objects: 0, bytes: 0 }
+        Self { store, packer: None, layer, below, changes: BTreeMap::new(), data: Vec::new(), objects: 0, bytes: 0 }
+    }
+
+    pub(crate) fn packed(store: &'a Store, layer: Layer, below: &'a Index, packer: &'a mut Packer) -> Self {
+        Self { packer: Some(packer), ..Self::new(store, layer, below) }
+    }
+
+    /// The pages that it has written so far, with their fingerprints, and those that it has removed.
+    pub fn changed_pages(&self) -> Vec<(EntryId, Option<u64>)> {
+        let pages = self.changes.iter().filter(|(id, _)| !id.is_key());
+        pages.map(|(id, fingerprint)| (*id, (*fingerprint != REMOVED).then_some(*fingerprint))).collect()
     }
 
     /// Whether an entry has this content already.
@@ -277,9 +299,18 @@ impl<'a> LayerWriter<'a> {
         self.changes.get(&id).map_or(self.below.0.contains_key(&id), |fingerprint| *fingerprint != REMOVED)
     }
 
+    fn put(&mut self, suffix: impl std::fmt::Display, content: Vec<u8>) -> Result<(), BackupError> {
+        self.bytes += match &mut self.packer {
+            Some(packer) => packer.add(self.store, self.layer.partition, &content)?,
+            None => self.store.put(&self.layer.name(suffix), content)?,
+        };
+        Ok(())
+    }
+
     fn upload(&mut self) -> Result<(), BackupError> {
         if !self.data.is_empty() {
-            self.bytes += self.store.put(&self.layer.name(self.objects), std::mem::take(&mut self.data))?;
+            let data = std::mem::take(&mut self.data);
+            self.put(self.objects, data)?;
             self.objects += 1;
         }
         Ok(())
@@ -294,6 +325,7 @@ impl<'a> LayerWriter<'a> {
         let mut index = Vec::new();
         put_varint(&mut index, self.objects);
         self.changes.iter().for_each(|(id, fingerprint)| id.put(*fingerprint, &mut index));
-        Ok(Some(self.bytes + self.store.put(&self.layer.name("index"), index)?))
+        self.put("index", index)?;
+        Ok(Some(self.bytes))
     }
 }

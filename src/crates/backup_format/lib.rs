@@ -6,13 +6,18 @@
 //! checkpoints/RUN            the manifest of an unfinished run; at first it only marks that the run has begun
 //! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
 //! data/PARTITION/RUN.N       their contents
+//! deltas/RUN                 manifest of a run that has only the changes since the run before it
+//! packs/RUN.N                the objects of all its layers, one after the other
 //! ```
 //!
 //! Invariant: an object that a manifest names never changes, and is stored before the manifest.
 
+pub mod catalog;
 pub mod contents;
+pub mod delta;
 pub mod layer;
 pub mod manifest;
+mod packs;
 pub mod parts;
 pub mod salvage;
 pub mod store;

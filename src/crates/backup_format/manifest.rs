@@ -60,7 +60,7 @@ impl RunId {
     }
 
     /// The runs that have an object in a directory, the oldest first.
-    fn list(store: &Store, directory: &str) -> Result<Vec<Self>, BackupError> {
+    pub(crate) fn list(store: &Store, directory: &str) -> Result<Vec<Self>, BackupError> {
         let objects = store.list(directory)?;
         let mut runs: Vec<_> = objects.iter().filter_map(|(name, _)| Self::parse(name.split_once('/')?.1)).collect();
         runs.sort_unstable();
@@ -282,7 +282,7 @@ impl Manifest {
 }
 
 /// Reads a manifest or a checkpoint. A newer format is refused.
-fn read_object<T: DeserializeOwned>(store: &Store, name: &str) -> Result<T, BackupError> {
+pub(crate) fn read_object<T: DeserializeOwned>(store: &Store, name: &str) -> Result<T, BackupError> {
     #[derive(Deserialize)]
     struct Format {
         format: u32,
@@ -359,7 +359,12 @@ impl Checkpoint {
             Err(BackupError::Damaged(..)) => Ok(Self { run, manifest: None }),
             manifest => Ok(Self { run, manifest: Some(manifest?) }),
         };
-        RunId::list(store, "checkpoints")?.into_iter().map(read).collect()
+        Self::runs(store)?.into_iter().map(read).collect()
+    }
+
+    /// The unfinished runs, the oldest first.
+    pub fn runs(store: &Store) -> Result<Vec<RunId>, BackupError> {
+        RunId::list(store, "checkpoints")
     }
 
     /// Marks a run as unfinished before it stores a layer: see [`Manifest::lost`]. Version 0.3 takes the mark for a damaged

@@ -75,15 +75,19 @@ impl<'a> Salvage<'a> {
 
     fn read_history(&mut self) -> Result<BTreeMap<Layer, Option<Layer>>, BackupError> {
         let (mut history, mut cluster) = (BTreeMap::new(), self.manifest.cluster.clone());
-        for run in Manifest::list(self.store)?.into_iter().rev().filter(|run| *run <= self.manifest.run) {
+        let mut add = |manifest: &Manifest| {
+            for partition in 0..manifest.partitions.len() {
+                let mut below = None;
+                history.extend(manifest.layers_of(partition).into_iter().map(|layer| (layer, below.replace(layer))));
+            }
+        };
+        add(self.manifest);
+        for run in Manifest::list(self.store)?.into_iter().rev().filter(|run| *run < self.manifest.run) {
             let Some(older) = self.damage.note(Manifest::read(self.store, run))? else { continue };
             if !older.cluster.is_same(&cluster) || older.partitions.len() != self.manifest.partitions.len() {
                 break;
             }
-            for partition in 0..older.partitions.len() {
-                let mut below = None;
-                history.extend(older.layers_of(partition).into_iter().map(|layer| (layer, below.replace(layer))));
-            }
+            add(&older);
             cluster = older.cluster;
         }
         Ok(history)

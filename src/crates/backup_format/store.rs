@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::BackupError;
+use crate::packs::Mounted;
 
 const TRAILER_BYTES: usize = 66;
 pub(crate) const UNREADABLE: &str = "gives an I/O error, or is archived";
@@ -81,6 +82,7 @@ pub struct Store {
     /// A request has used up its retry time, so that the cleanup does not wait as long again.
     has_given_up: AtomicBool,
     uploaded_bytes: AtomicU64,
+    pub(crate) mounted: Mounted,
 }
 
 fn trailer(name: &str, content: &[u8]) -> String {
@@ -91,7 +93,7 @@ impl Store {
     /// A request that fails transiently is repeated for up to `retry_time`.
     pub fn new(objects: Arc<dyn Objects>, name: String, retry_time: Duration) -> Self {
         let (has_succeeded, has_given_up, uploaded_bytes) = Default::default();
-        Self { objects, name, retry_time, has_succeeded, has_given_up, uploaded_bytes }
+        Self { objects, name, retry_time, has_succeeded, has_given_up, uploaded_bytes, mounted: Mounted::default() }
     }
 
     /// The directory or bucket, as errors name it.
@@ -154,6 +156,9 @@ impl Store {
 
     /// An object counts as damaged only after two reads, because the fault may have been the transfer's.
     pub fn get(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        if let Some(packed) = self.mounted.get(self, name) {
+            return packed;
+        }
         match self.get_once(name) {
             Err(BackupError::Damaged(..)) => self.get_once(name),
             other => other,

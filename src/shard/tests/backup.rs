@@ -2,6 +2,7 @@
 
 mod cluster_cuts;
 mod cuts;
+mod deltas;
 mod faults;
 mod store;
 
@@ -149,7 +150,7 @@ impl Backups {
         let mut reader =
             Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, loses_cuts: self.loses_cuts, meanwhile };
         run.check_origin(&mut reader, None)?;
-        let worked = run.copy_all(&mut reader, |pass, reader| run.work(pass, reader));
+        let worked = run.copy_all(&mut reader, Duration::from_secs(3600), |pass, reader| run.work(pass, reader));
         run.finish(worked, self.now_ms)
     }
 

@@ -37,6 +37,8 @@ pub const AIMED: &[(&str, &str)] = &[
     ("cut-commits-intents", "backups"),
     ("lost-cut-counts", "backups"),
     ("intent-is-not-read-again", "backups"),
+    ("delta-lists-one-replica", "backups"),
+    ("lost-changes-count", "backups"),
 ];
 
 /// The first of `count` seeds of a workload that fails with the bug and passes without it.

@@ -119,12 +119,16 @@ impl World {
         let mut backups = SimulatedBackups::default();
         self.start_backup_workload(Random::new(self.seed, Consumer::Workload, RANDOM_INDEX))?;
         self.schedule_faults();
+        let mut leader = 0;
         while self.now < self.clients.active.end {
             self.run_until(self.now + random.waiting(50 * MILLISECOND))?;
             let mut leaders = self.serving_nodes();
             leaders.retain(|node| self.is_active_member(*node));
             if !leaders.is_empty() {
-                let leader = *random.pick(&leaders);
+                // Only the leader of the last run can make a delta.
+                if !leaders.contains(&leader) || random.one_in(4) {
+                    leader = *random.pick(&leaders);
+                }
                 self.aim_at_cut(leader, &mut random);
                 // Faults may fail a backup.
                 let _ = self.back_up(&mut backups, leader, &mut random)?;
@@ -185,6 +189,7 @@ impl World {
         let outcome = match run {
             Ok(run) if run.is_consistent => {
                 self.tally.consistent_backups += 1;
+                self.tally.deltas += u64::from(run.is_delta);
                 self.tally.keys += run.keys.len() as u64;
                 let workload = self.backups.workload.as_ref().expect("the clients have begun");
                 workload.check(&run.keys, began).map_err(|text| {
@@ -207,10 +212,13 @@ impl World {
 
 impl NodeTally {
     pub(super) fn backup_gates(&self) -> Result<(), String> {
-        if self.consistent_backups > 2 * self.failed_backups && self.acknowledged > 0 {
+        if self.consistent_backups > 2 * self.failed_backups && self.deltas > 0 && self.acknowledged > 0 {
             Ok(())
         } else {
-            Err(format!("{} backups were consistent, and {} have failed", self.consistent_backups, self.failed_backups))
+            let Self { consistent_backups, deltas, failed_backups, .. } = self;
+            Err(format!(
+                "{consistent_backups} backups were consistent, {deltas} of them deltas, and {failed_backups} have failed"
+            ))
         }
     }
 }

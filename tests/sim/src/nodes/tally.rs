@@ -57,6 +57,8 @@ tally! {
     evictions = "keys evicted, by each replica",
     range_runs = "runs in which ordered indexes were checked",
     consistent_backups = "backups that were consistent",
+    deltas = "those of them that were deltas",
+    uploads = "partitions that a member has uploaded for the leader of a backup",
     failed_backups = "backups that failed, or were not consistent",
     virtual_ms = "milliseconds of virtual time",
     events = "events",

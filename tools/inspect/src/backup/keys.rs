@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use annulus_backup_format::catalog::Catalog;
 use annulus_backup_format::contents::{self, BackedUpKey};
 use annulus_backup_format::manifest::Manifest;
 use annulus_backup_format::store::Store;
@@ -32,7 +33,8 @@ impl<'a> BackupRun<'a> {
             return if name.is_some() { Err(Failure::Usage(what)) } else { Ok(None) };
         }
         let store = open(path);
-        let mut runs = Manifest::list(&store)?.into_iter();
+        let catalog = Catalog::list(&store)?;
+        let mut runs = catalog.runs().iter().copied();
         let now_ms = text::now_unix_ms();
         let run = match name {
             None => runs.max_by_key(|run| (!run.is_in_future(now_ms), *run)).ok_or_else(|| no_run(path))?,
@@ -40,7 +42,7 @@ impl<'a> BackupRun<'a> {
                 .find(|run| run.to_string() == name)
                 .ok_or_else(|| Failure::Usage(format!("{} has no run {name}; `ls` lists them", path.display())))?,
         };
-        Ok(Some(Self { path, manifest: Manifest::read(&store, run)?, store }))
+        Ok(Some(Self { path, manifest: catalog.open(run)?.into_manifest(), store }))
     }
 
     fn partition_of(&self, key: &[u8]) -> usize {

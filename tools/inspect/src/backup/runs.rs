@@ -3,8 +3,9 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use annulus_backup_format::catalog::{Catalog, RunSummary};
 use annulus_backup_format::contents;
-use annulus_backup_format::manifest::{Checkpoint, ClusterFacts, Manifest, StoredRun};
+use annulus_backup_format::manifest::{Checkpoint, ClusterFacts, Manifest};
 use annulus_node_meta::small_file::Kind;
 use serde_json::{Value, json};
 
@@ -20,14 +21,15 @@ const LIBRARIES_BYTES_MAX: usize = Kind::USERS.bytes_max() as usize;
 pub(crate) fn list(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let store = open(path);
     let mut findings = Findings::default();
-    let mut table = Table::new(&["run", "ended", "keys", "unreadable", "layers", "size", "consistent"]);
+    let mut table = Table::new(&["run", "ended", "keys", "unreadable", "layers", "size", "consistent", "delta"]);
     let (mut runs, mut newest) = (Vec::new(), None);
-    for run in Manifest::list(&store)? {
-        match StoredRun::read(&store, run) {
-            Ok(stored) => {
-                table.row(row(&stored));
-                runs.push(run_json(&stored));
-                newest = Some(stored.into_manifest());
+    let catalog = Catalog::list(&store)?;
+    for &run in catalog.runs() {
+        match catalog.summary(run) {
+            Ok(summary) => {
+                table.row(row(&summary));
+                runs.push(run_json(&summary));
+                newest = Some(summary);
             }
             Err(error) => note(path, error, &mut findings)?,
         }
@@ -35,8 +37,8 @@ pub(crate) fn list(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdi
     for checkpoint in Checkpoint::list(&store)? {
         findings.notice(Site::file(path), format!("the run {} is not finished", checkpoint.run));
     }
-    if let Some(newest) = &newest {
-        note_incomplete(path, newest, &mut findings)?;
+    if let Some(newest) = newest.as_ref().filter(|newest| newest.unreadable_keys > 0) {
+        note_incomplete(path, &Manifest::read(&store, newest.run)?, &mut findings)?;
     }
     if json {
         let path = path.display().to_string();
@@ -50,21 +52,17 @@ pub(crate) fn list(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdi
     Ok(tell(&findings))
 }
 
-/// The bytes that a restore reads, including the layers of earlier runs.
-fn bytes_of(manifest: &Manifest) -> u64 {
-    manifest.layers().map(|(_, bytes)| bytes).sum()
-}
-
-fn row(stored: &StoredRun) -> [String; 7] {
-    let manifest = stored.manifest();
+fn row(summary: &RunSummary) -> [String; 8] {
+    let yes_or_no = |holds| if holds { "yes" } else { "no" }.to_owned();
     [
-        manifest.run.to_string(),
-        text::time(manifest.ended_ms),
-        manifest.keys().to_string(),
-        manifest.unreadable_keys().to_string(),
-        manifest.layers().count().to_string(),
-        text::bytes(bytes_of(manifest)),
-        if stored.cut_ms().is_some() { "yes" } else { "no" }.to_owned(),
+        summary.run.to_string(),
+        text::time(summary.ended_ms),
+        summary.keys.to_string(),
+        summary.unreadable_keys.to_string(),
+        summary.layers.to_string(),
+        text::bytes(summary.bytes),
+        yes_or_no(summary.cut_ms.is_some()),
+        yes_or_no(summary.base.is_some()),
     ]
 }
 
@@ -80,9 +78,9 @@ fn libraries(cluster: &ClusterFacts) -> Vec<String> {
     sources.iter().filter_map(|source| source.split(|byte| *byte == b'\n').next()).map(text::escape).collect()
 }
 
-fn write_cluster(manifest: &Manifest, out: &mut dyn Write) -> io::Result<()> {
-    let cluster = &manifest.cluster;
-    writeln!(out, "\nrun {}: cluster {}, {} partitions", manifest.run, cluster.id, manifest.partitions.len())?;
+fn write_cluster(summary: &RunSummary, out: &mut dyn Write) -> io::Result<()> {
+    let cluster = &summary.cluster;
+    writeln!(out, "\nrun {}: cluster {}, {} partitions", summary.run, cluster.id, summary.partitions)?;
     for keyspace in &cluster.keyspaces {
         let prefix = text::excerpt(&keyspace.prefix, usize::MAX);
         writeln!(out, "  keyspace {prefix} in database {}: {}", keyspace.database, keyspace.policy.join(" "))?;
@@ -91,26 +89,26 @@ fn write_cluster(manifest: &Manifest, out: &mut dyn Write) -> io::Result<()> {
     libraries(cluster).iter().try_for_each(|line| writeln!(out, "  library {line}"))
 }
 
-fn run_json(stored: &StoredRun) -> Value {
-    let manifest = stored.manifest();
-    let cluster = &manifest.cluster;
+fn run_json(summary: &RunSummary) -> Value {
+    let cluster = &summary.cluster;
     let keyspaces = cluster.keyspaces.iter().map(|keyspace| {
         json!({ "database": keyspace.database, "prefix": text::escape(&keyspace.prefix), "policy": keyspace.policy })
     });
     json!({
-        "run": manifest.run.to_string(),
-        "began_ms": manifest.run.began_ms,
-        "ended_ms": manifest.ended_ms,
-        "keys": manifest.keys(),
-        "unreadable_keys": manifest.unreadable_keys(),
-        "layers": manifest.layers().count(),
-        "bytes": bytes_of(manifest),
+        "run": summary.run.to_string(),
+        "began_ms": summary.run.began_ms,
+        "ended_ms": summary.ended_ms,
+        "keys": summary.keys,
+        "unreadable_keys": summary.unreadable_keys,
+        "layers": summary.layers,
+        "bytes": summary.bytes,
         "cluster": cluster.id,
-        "partitions": manifest.partitions.len(),
+        "partitions": summary.partitions,
         "keyspaces": keyspaces.collect::<Value>(),
         "users": users(cluster),
         "libraries": libraries(cluster),
-        "cut_ms": stored.cut_ms(),
+        "cut_ms": summary.cut_ms,
+        "base": summary.base.map(|base| base.to_string()),
     })
 }
 
