@@ -37,6 +37,7 @@ pub(crate) mod session;
 #[cfg(feature = "testing")]
 pub(crate) mod simulated;
 pub(crate) mod target;
+mod upload;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -46,6 +46,14 @@ pub(crate) trait Cluster: Client {
 
     /// Closes a connection that would otherwise idle for long. The next request opens another.
     fn disconnect(&mut self) {}
+
+    /// From now on this node reads only its share of the rate, as one of so many.
+    fn share_rate(&mut self, _uploaders: usize) {}
+
+    /// Waits while a member works on its uploads.
+    fn await_upload(&mut self, _member: NodeId, time: Duration) {
+        self.pause(time);
+    }
 }
 
 /// Repeats an exchange a few times while some reply is a transient error.

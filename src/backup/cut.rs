@@ -39,7 +39,36 @@ struct Progress {
     renewed_ms: u64,
     /// The members whose last request has failed. They are asked last.
     failing: BTreeSet<NodeId>,
-    commit_records: BTreeMap<u16, CommitRecord>,
+    /// From the commit records that were read.
+    decisions: BTreeMap<u16, Decisions>,
+    /// The leader has read all commit records, and this member reads none.
+    has_all_decisions: bool,
+}
+
+/// All that a commit record says about intents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Decisions {
+    /// The entry of a batch up to this clock may have been evicted or flushed before its intents.
+    pub(super) lost: Clock,
+    pub(super) committed: BTreeSet<BatchId>,
+}
+
+impl Decisions {
+    fn of(record: CommitRecord) -> Self {
+        Self { lost: record.lost, committed: record.entries.into_keys().collect() }
+    }
+
+    fn without_record(flushed_to: Clock) -> Self {
+        Self::of(decision::open(None, flushed_to))
+    }
+
+    fn image_of(&self, batch: BatchId) -> Image {
+        let mut record = CommitRecord::default();
+        record.lost = self.lost;
+        record.entries.extend(self.committed.get(&batch).map(|batch| (*batch, Vec::new())));
+        let (Outcome::Decided(image) | Outcome::Unlisted(image)) = decision::resolve(&mut record, batch);
+        image
+    }
 }
 
 /// One replica's state of a key or a page. Its name and its object are empty if it had none.
@@ -101,7 +130,7 @@ impl Cut {
     }
 
     pub(super) fn partitions(&self) -> usize {
-        self.taken.replicas.len()
+        self.taken.partitions as usize
     }
 
     pub(super) fn unix_ms(&self) -> u64 {
@@ -120,7 +149,7 @@ impl Cut {
     /// Lets the members forget a partition that the run has copied.
     pub(super) fn release(&self, partition: u16) {
         let progress = &mut *self.progress();
-        assert!(progress.commit_records.contains_key(&partition), "other partitions may need its commit record");
+        assert!(progress.decisions.contains_key(&partition), "other partitions may need its commit record");
         progress.copied.insert(partition.into());
         while progress.copied.remove(&progress.released) {
             progress.released += 1;
@@ -149,9 +178,39 @@ impl Cut {
         let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), verb, count.as_bytes()]));
     }
 
-    /// Whether a node's view of a partition counts.
-    pub(super) fn has_view(&self, node: NodeId, partition: u16) -> bool {
-        self.taken.replicas[usize::from(partition)].contains(&node)
+    /// The replicas whose views of a partition count, in the order of the ring.
+    pub(super) fn replicas(&self, partition: u16) -> &[NodeId] {
+        self.taken.replicas.get(&partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// The node through which it is read.
+    pub(super) fn nearest(&self) -> NodeId {
+        self.taken.nearest
+    }
+
+    /// As much of it as a member needs to read one partition.
+    pub(super) fn part_for(&self, member: NodeId, partition: u16) -> TakenCut {
+        let TakenCut { id, unix_ms, flushed_to, partitions, .. } = self.taken;
+        let replicas = [(partition, self.replicas(partition).to_vec())].into();
+        TakenCut { id, unix_ms, flushed_to, nearest: member, partitions, replicas }
+    }
+
+    /// The inverse of [`Cut::part_for`], with the result of the leader's [`Cut::all_decisions`].
+    pub(super) fn of_leader(taken: TakenCut, decisions: BTreeMap<u16, Decisions>, now_ms: u64) -> Self {
+        let progress = Progress { renewed_ms: now_ms, decisions, has_all_decisions: true, ..Progress::default() };
+        Self { taken, progress: Mutex::new(progress) }
+    }
+
+    /// Reads the commit records that are not read yet. The result leaves out those that decide as an absent one.
+    pub(super) fn all_decisions(&self, cluster: &mut dyn Client) -> Result<BTreeMap<u16, Decisions>, BackupError> {
+        let mut all = BTreeMap::new();
+        for partition in (0..self.partitions()).flat_map(u16::try_from) {
+            let decisions = self.with_decisions(cluster, partition, Decisions::clone)?;
+            if decisions != Decisions::without_record(self.flushed_to()) {
+                all.insert(partition, decisions);
+            }
+        }
+        Ok(all)
     }
 
     /// Sends VERSIONS or KEYS to a replica's view.
@@ -226,7 +285,7 @@ impl Cut {
 
     /// The replicas that may have a view of a partition, in the order in which an attempt asks them.
     fn candidates(&self, partition: u16, attempt: usize) -> Vec<NodeId> {
-        let mut nodes = self.taken.replicas[usize::from(partition)].clone();
+        let mut nodes = self.replicas(partition).to_vec();
         nodes.sort_by_key(|node| *node != self.taken.nearest);
         let turns = attempt % nodes.len().max(1);
         nodes.rotate_left(turns);
@@ -256,8 +315,11 @@ impl Cut {
                     let agreeing = by_routes.entry(read.replica.routes).or_default();
                     agreeing.push((node, read));
                     if agreeing.len() >= needed {
-                        let record = self.commit_record_in(agreeing.iter().map(|(_, read)| read), cluster.now_ms())?;
-                        self.progress().commit_records.entry(partition).or_insert(record);
+                        if !self.progress().has_all_decisions {
+                            let record =
+                                self.commit_record_in(agreeing.iter().map(|(_, read)| read), cluster.now_ms())?;
+                            self.progress().decisions.entry(partition).or_insert(Decisions::of(record));
+                        }
                         let horizons = agreeing.iter().map(|(_, read)| read.replica.evicted_to);
                         return Ok(Majority {
                             nodes: agreeing.iter().map(|(node, _)| *node).collect(),
@@ -291,9 +353,7 @@ impl Cut {
         let merged = without_evicted(&merged, horizon);
         let stored = ReadObject::new(&merged, now_ms).shown().and_then(|shown| shown.value);
         let stored = stored.map(|stored| CommitRecord::decode(stored).ok_or_else(BackupError::unexpected_reply));
-        let mut record = decision::open(stored.transpose()?, horizon);
-        record.entries.values_mut().for_each(|names| *names = Vec::new());
-        Ok(record)
+        Ok(decision::open(stored.transpose()?, horizon))
     }
 
     /// The image that a batch's intents stand for: the one that a recovery from the cut would choose.
@@ -303,13 +363,21 @@ impl Cut {
         } else if bugs::CUT_COMMITS_INTENTS.is_on() {
             return Ok(Image::After);
         }
-        let partition = batch.partition();
-        if !self.progress().commit_records.contains_key(&partition) {
+        self.with_decisions(cluster, batch.partition(), |decisions| decisions.image_of(batch))
+    }
+
+    /// Looks at a partition's decisions. Its commit record is read if that has not happened yet.
+    fn with_decisions<T>(
+        &self,
+        cluster: &mut dyn Client,
+        partition: u16,
+        look: impl FnOnce(&Decisions) -> T,
+    ) -> Result<T, BackupError> {
+        let is_known = |progress: &Progress| progress.has_all_decisions || progress.decisions.contains_key(&partition);
+        if !is_known(&self.progress()) {
             self.majority(cluster, partition, 0)?;
         }
-        let mut progress = self.progress();
-        let record = progress.commit_records.get_mut(&partition).expect("a majority has returned it");
-        let (Outcome::Decided(image) | Outcome::Unlisted(image)) = decision::resolve(record, batch);
-        Ok(image)
+        let absent = Decisions::without_record(self.flushed_to());
+        Ok(look(self.progress().decisions.get(&partition).unwrap_or(&absent)))
     }
 }

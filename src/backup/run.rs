@@ -10,7 +10,7 @@
 //! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -27,12 +27,15 @@ use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBacku
 use super::partition::{ATTEMPT_PAUSE, ATTEMPTS_MAX, CUT_ATTEMPTS_MAX, PartitionCopy, Source};
 use super::scrub::{Scrub, StoredLayers};
 use super::store::Store;
+use super::upload::{Offered, Order, Uploaders};
 use crate::bugs;
 use crate::config::backup::RUN_TIME_MAX;
 
 const CHECKPOINT_EVERY_MS: u64 = 10_000;
 /// A run that has lost so many cuts is stored as not consistent.
 const PASSES_MAX: usize = 3;
+/// A pass names so many layers for a partition: one for each attempt of the leader, and the last for a member.
+const LAYERS_PER_PASS: usize = ATTEMPTS_MAX + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunMode {
@@ -53,6 +56,8 @@ pub(crate) struct Run<'a> {
     /// The unfinished runs before this one. Their checkpoints tell their layers from those of a lost manifest until this run
     /// has written a newer manifest.
     unfinished: Vec<RunId>,
+    /// A member may store objects after the run has ended.
+    has_late_uploads: AtomicBool,
     progress: Mutex<Progress>,
 }
 
@@ -66,12 +71,19 @@ pub(crate) struct Pass {
     next: AtomicUsize,
     /// By partition.
     sources: Mutex<BTreeMap<usize, Source>>,
+    uploaders: Uploaders,
 }
 
 impl Pass {
     fn begin(cluster: &mut dyn Cluster, number: usize) -> Result<Self, BackupError> {
-        let mut pass =
-            Self { number, cut: None, loss: OnceLock::new(), next: AtomicUsize::new(0), sources: Mutex::default() };
+        let mut pass = Self {
+            number,
+            cut: None,
+            loss: OnceLock::new(),
+            next: AtomicUsize::new(0),
+            sources: Mutex::default(),
+            uploaders: Uploaders::default(),
+        };
         let view = cluster.node().view.get();
         if view.is_standalone() || view.routes.supports(Feature::Cuts) {
             match Cut::take(cluster)? {
@@ -79,7 +91,15 @@ impl Pass {
                 Err(why) => pass.lose_cut(cluster, why),
             }
         }
+        if let (Some(cut), true) = (&pass.cut, cluster.node().backups.uploads.is_open()) {
+            pass.uploaders = Uploaders::of(cut);
+        }
         Ok(pass)
+    }
+
+    /// The nodes that upload, this one included.
+    pub(crate) fn uploaders(&self) -> usize {
+        self.uploaders.count()
     }
 
     /// Its cut, unless that is lost.
@@ -93,6 +113,7 @@ impl Pass {
             tracing::warn!(why, "a backup has lost its cut");
             why
         });
+        self.uploaders.dismiss();
         self.end_cut(cluster, Duration::ZERO);
     }
 
@@ -205,7 +226,7 @@ impl<'a> Run<'a> {
             tracing::warn!(%error, "a backup's checkpoint cannot be written");
         }
         let progress = Mutex::new(progress);
-        Ok(Self { store, id, mode, scrub, unproven, unfinished, progress })
+        Ok(Self { store, id, mode, scrub, unproven, unfinished, has_late_uploads: AtomicBool::new(false), progress })
     }
 
     /// A last run without members is this cluster's if this node is older than that run, or if both have the same version
@@ -277,23 +298,53 @@ impl<'a> Run<'a> {
     }
 
     fn copy(&self, pass: &Pass, cluster: &mut dyn Cluster, partition: usize) -> Result<PartitionBackup, BackupError> {
-        let number = u16::try_from(partition).expect("at most 16384 partitions");
         let mut last = self.progress().manifest.partitions[partition].clone();
         // A later pass builds on layers that the first has checked or written.
         let mode = if pass.number == 0 { self.mode } else { RunMode::Incremental };
         if pass.number == 0 {
             self.scrub.drop_damaged(self.store, partition, &mut last)?;
         }
+        let order = Order {
+            run: self.id,
+            partition: u16::try_from(partition).expect("at most 16384 partitions"),
+            layer: self.id.of_attempt(pass.number * LAYERS_PER_PASS + ATTEMPTS_MAX),
+            last,
+            is_full: mode != RunMode::Incremental,
+            uploaders: pass.uploaders(),
+        };
+        let offered = pass.cut().map_or(Offered::Kept, |cut| pass.uploaders.offer(cluster, cut, &order));
+        if matches!(offered, Offered::Failed) {
+            self.has_late_uploads.store(true, Ordering::Relaxed);
+        }
+        let (backup, source) = match offered {
+            Offered::Uploaded(backup, source) => (backup, source),
+            Offered::Kept | Offered::Failed => self.copy_here(pass, cluster, order.partition, &order.last, mode)?,
+        };
+        pass.sources().insert(partition, source);
+        pass.cut().inspect(|cut| cut.release(order.partition));
+        Ok(backup)
+    }
+
+    fn copy_here(
+        &self,
+        pass: &Pass,
+        cluster: &mut dyn Cluster,
+        partition: u16,
+        last: &PartitionBackup,
+        mode: RunMode,
+    ) -> Result<(PartitionBackup, Source), BackupError> {
         let mut attempt = 0;
         loop {
-            let layer = Layer { partition, run: self.id.of_attempt(pass.number * ATTEMPTS_MAX + attempt) };
+            let layer =
+                Layer { partition: partition.into(), run: self.id.of_attempt(pass.number * LAYERS_PER_PASS + attempt) };
             let cut = pass.cut();
+            cluster.share_rate(pass.uploaders());
             let copy = match cut {
-                Some(cut) => PartitionCopy::at_cut(cluster, number, attempt, cut),
-                None => PartitionCopy::live(cluster, number, attempt),
+                Some(cut) => PartitionCopy::at_cut(cluster, partition, attempt, cut),
+                None => PartitionCopy::live(cluster, partition, attempt),
             };
             attempt += 1;
-            match copy.and_then(|copy| copy.run(self.store, layer, &last, mode)) {
+            match copy.and_then(|copy| copy.run(self.store, layer, last, mode)) {
                 // A refusal that has another cause comes again without the cut.
                 Err(BackupError::Refused(why)) if cut.is_some() && attempt < ATTEMPTS_MAX => {
                     pass.lose_cut(cluster, why)
@@ -304,12 +355,7 @@ impl<'a> Run<'a> {
                 Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => {
                     cluster.pause(ATTEMPT_PAUSE)
                 }
-                Err(error) => return Err(error),
-                Ok((backup, source)) => {
-                    pass.sources().insert(partition, source);
-                    cut.inspect(|cut| cut.release(number));
-                    return Ok(backup);
-                }
+                result => return result,
             }
         }
     }
@@ -324,10 +370,11 @@ impl<'a> Run<'a> {
         let mut has_leftovers = true;
         let stored = StoredLayers::list(self.store).inspect(|stored| {
             let needed: BTreeSet<_> = progress.manifest.layers().map(|(layer, _)| layer).collect();
-            let is_own =
-                |layer: Layer| (0..PASSES_MAX * ATTEMPTS_MAX).any(|attempt| layer.run == self.id.of_attempt(attempt));
+            let is_own = |layer: Layer| {
+                (0..PASSES_MAX * LAYERS_PER_PASS).any(|attempt| layer.run == self.id.of_attempt(attempt))
+            };
             let deleted = stored.delete(self.store, |layer| is_own(layer) && !needed.contains(&layer));
-            has_leftovers = deleted.is_err();
+            has_leftovers = deleted.is_err() || self.has_late_uploads.load(Ordering::Relaxed);
             warn_of_leftovers(deleted);
         });
         let result = worked.and_then(|consistency| self.commit(&progress, &stored?, &consistency, now_ms));

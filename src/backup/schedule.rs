@@ -17,9 +17,9 @@ use super::cluster::Client;
 use super::delta::{CHAIN_TIME_MAX, Chain};
 use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId, StoredRun};
 use super::run::{Consistency, Pass, Run, RunMode};
-use super::session::{Pacer, Session};
+use super::session::{Pacer, Session, WORKERS, lower_priority};
 use super::store::{LONG_RETRY, SHORT_RETRY, Store};
-use super::{BackupError, retention, target, unix_ms};
+use super::{BackupError, retention, target, unix_ms, upload};
 use crate::client::Pipeline;
 use crate::commands::acl;
 use crate::commands::admin::keyspaces;
@@ -29,8 +29,8 @@ use crate::node::{Node, Phase};
 
 /// The protocol version since which a node answers DYN.BACKUP.
 const SINCE_VERSION: u16 = USERS_SINCE_VERSION;
-/// The partitions in progress. Most of their time goes into waiting for the store.
-const WORKERS: usize = 4;
+/// The leader has [`WORKERS`] threads for each of at most so many uploading members.
+const UPLOADERS_MAX: usize = 4;
 const TICK: Duration = Duration::from_millis(250);
 /// The store's runs are listed this often.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -38,12 +38,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The members list changed keys for twice `backup-every`, and for so much longer.
 const CHANGES_MARGIN: Duration = Duration::from_secs(60);
-/// The nice value of a run's threads.
-const NICE: i32 = 10;
 
-/// Starts the schedule's thread, if the node has a target.
+/// Starts the schedule's thread and those of uploads, if the node has a target.
 pub(crate) fn start(node: &Arc<Node>) {
     let Some(target) = node.config.backup.target.clone() else { return };
+    if node.config.cluster.is_some() {
+        upload::member::start(node, &target);
+    }
     let node = Arc::clone(node);
     if let Err(error) = std::thread::Builder::new().name("backup".into()).spawn(move || keep_schedule(&node, &target)) {
         tracing::error!(%error, "no backup will be made: a thread cannot be started");
@@ -234,13 +235,12 @@ fn read_users_of_majority(session: &mut Session<'_>) -> Result<(), BackupError> 
 /// Makes a pass on several threads.
 fn run_workers<'a>(run: &Run<'_>, pass: &Pass, connect: impl Fn() -> Session<'a> + Sync) -> Result<(), BackupError> {
     let work = || {
-        // A failure only leaves the thread at the priority of the cores.
-        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+        lower_priority();
         run.work(pass, &mut connect())
     };
     std::thread::scope(|scope| {
         let start = |_| std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work);
-        let workers = (0..WORKERS).map(start).collect::<Result<Vec<_>, _>>();
+        let workers = (0..WORKERS * pass.uploaders().min(UPLOADERS_MAX)).map(start).collect::<Result<Vec<_>, _>>();
         let workers = workers.map_err(|error| BackupError::Refused(format!("a thread cannot be started: {error}")))?;
         workers.into_iter().try_for_each(|worker| worker.join().expect("a panic ends the process"))
     })

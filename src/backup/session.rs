@@ -12,6 +12,10 @@ use crate::client::{Pipeline, Reply};
 use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
+/// The partitions in progress on one node. Most of their time goes into waiting for the store.
+pub(super) const WORKERS: usize = 4;
+/// The nice value of a run's threads.
+const NICE: i32 = 10;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which nothing was read is saved up to this much.
 const BURST: Duration = Duration::from_millis(10);
@@ -19,16 +23,24 @@ const BURST: Duration = Duration::from_millis(10);
 /// The time from which the threads of a run may read again.
 pub(super) type Pacer = Mutex<Instant>;
 
+/// Lets the cores come before this thread.
+pub(super) fn lower_priority() {
+    // A failure only leaves the thread at the priority of the cores.
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+}
+
 pub(super) struct Session<'a> {
     node: &'a Node,
     run: RunId,
     pacer: &'a Pacer,
+    /// So many nodes share the rate.
+    uploaders: usize,
     socket: Option<BufReader<UnixStream>>,
 }
 
 impl<'a> Session<'a> {
     pub(super) fn new(node: &'a Node, run: RunId, pacer: &'a Pacer) -> Self {
-        Self { node, run, pacer, socket: None }
+        Self { node, run, pacer, uploaders: 1, socket: None }
     }
 
     fn connect(&self) -> io::Result<BufReader<UnixStream>> {
@@ -65,6 +77,10 @@ impl Cluster for Session<'_> {
     fn disconnect(&mut self) {
         self.socket = None;
     }
+
+    fn share_rate(&mut self, uploaders: usize) {
+        self.uploaders = uploaders;
+    }
 }
 
 impl Client for Session<'_> {
@@ -78,7 +94,7 @@ impl Client for Session<'_> {
 
     fn pace(&mut self, bytes: usize) {
         let (mut free_at, now) = (self.pacer.lock().expect("a panic ends the process"), Instant::now());
-        let cost = Duration::from_secs_f64(bytes as f64 / self.node.config.backup.rate_bytes as f64);
+        let cost = Duration::from_secs_f64((bytes * self.uploaders) as f64 / self.node.config.backup.rate_bytes as f64);
         *free_at = (*free_at).max(now.checked_sub(BURST).unwrap_or(now)) + cost;
         let pause = free_at.saturating_duration_since(now);
         drop(free_at);

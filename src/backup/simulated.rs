@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_cluster::base::ids::NodeId;
 use annulus_rdb::Spool;
 
 use super::catalog::Catalog;
@@ -12,7 +13,7 @@ use super::delta::Chain;
 use super::manifest::RunId;
 use super::run::{Consistency, Run, RunMode};
 use super::store::Store;
-use super::{BackupError, schedule, scratch};
+use super::{BackupError, schedule, scratch, upload};
 use crate::client::{Pipeline, Reply};
 use crate::node::Node;
 
@@ -29,11 +30,14 @@ pub trait BackupConnection {
 
     /// Lets some time pass.
     fn pause(&mut self, time: Duration);
+
+    /// Calls `work` with a connection to the member with this id, if that serves.
+    fn visit(&mut self, member: u64, work: &mut dyn FnMut(&Node, &mut dyn BackupConnection));
 }
 
 /// The backups of a simulated cluster.
 pub struct SimulatedBackups {
-    store: Store,
+    store: Arc<Store>,
     last_run_ms: u64,
     /// The chain of the last run. It belongs to the process that has made that run.
     chain: Option<(Arc<Node>, Chain)>,
@@ -41,7 +45,7 @@ pub struct SimulatedBackups {
 
 impl Default for SimulatedBackups {
     fn default() -> Self {
-        Self { store: scratch::open(Spool::in_memory()), last_run_ms: 0, chain: None }
+        Self { store: Arc::new(scratch::open(Spool::in_memory())), last_run_ms: 0, chain: None }
     }
 }
 
@@ -53,11 +57,18 @@ pub struct SimulatedRun {
     pub is_consistent: bool,
     /// It has read only the keys that were written since the last run.
     pub is_delta: bool,
+    /// The partitions that other members have uploaded.
+    pub uploads: u64,
     /// All that a restore would get.
     pub keys: Vec<BackedUpKey>,
 }
 
 impl SimulatedBackups {
+    /// Lets a node upload partitions for other leaders, and have others upload for it, until its process ends.
+    pub fn share_uploads(node: &Node) {
+        node.backups.uploads.open();
+    }
+
     /// Makes a run that reads a byte in so much time, and reads it back. The error says why it has failed.
     pub fn run(
         &mut self,
@@ -65,7 +76,7 @@ impl SimulatedBackups {
         connection: &mut dyn BackupConnection,
         time_per_byte: Duration,
     ) -> Result<SimulatedRun, String> {
-        let mut session = Session { node, connection, time_per_byte };
+        let mut session = Session { node, connection, time_per_byte, store: Arc::clone(&self.store), uploads: 0 };
         let mut id = self.next_id(&session);
         let last_chain =
             self.chain.take().filter(|(leader, chain)| Arc::ptr_eq(leader, node) && chain.has_room_for(id));
@@ -89,7 +100,7 @@ impl SimulatedBackups {
             contents::read_partition(store, stored.manifest(), partition, add).expect("a stored run can be read");
         }
         assert_eq!(keys.len() as u64, stored.manifest().keys(), "a manifest counts its keys");
-        Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), is_delta, keys })
+        Ok(SimulatedRun { is_consistent: stored.cut_ms().is_some(), is_delta, uploads: session.uploads, keys })
     }
 
     fn next_id(&mut self, session: &Session<'_>) -> RunId {
@@ -113,11 +124,23 @@ struct Session<'a> {
     node: &'a Node,
     connection: &'a mut dyn BackupConnection,
     time_per_byte: Duration,
+    store: Arc<Store>,
+    /// The partitions that other members have uploaded.
+    uploads: u64,
 }
 
 impl Cluster for Session<'_> {
     fn node(&self) -> &Node {
         self.node
+    }
+
+    fn await_upload(&mut self, member: NodeId, time: Duration) {
+        let Self { time_per_byte, ref store, ref mut uploads, .. } = *self;
+        self.connection.visit(member.raw(), &mut |node, connection| {
+            let mut session = Session { node, connection, time_per_byte, store: Arc::clone(store), uploads: 0 };
+            *uploads += upload::member::work_off(store, &mut session);
+        });
+        self.pause(time);
     }
 }
 

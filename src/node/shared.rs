@@ -17,4 +17,5 @@ pub mod subscriptions;
 pub(crate) mod tracking;
 pub(crate) mod transaction_gate;
 pub(crate) mod unauthenticated;
+pub(crate) mod uploads;
 pub mod users;

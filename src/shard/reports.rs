@@ -31,6 +31,7 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::ConfirmCut { cut }) => backup::confirm_cut(core, cut),
                 Ok(Question::RenewCut { cut, released }) => backup::renew_cut(core, cut, released),
                 Ok(Question::EndCut { cut, changes_s }) => backup::end_cut(core, cut, changes_s),
+                Ok(Question::Upload) => Report::Upload(node.backups.uploads.ask(request.args[2], now_us)),
                 Err(_) => {
                     writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;

@@ -48,7 +48,7 @@ pub(super) fn list(cluster: &mut dyn Client, cut: &Cut, last: &ReadCut) -> Resul
     let mut steps = Vec::new();
     for (partition, source) in (0..).zip(&last.sources) {
         let asked = if bugs::DELTA_LISTS_ONE_REPLICA.is_on() { &source.replicas[..1] } else { &source.replicas };
-        if let Some(node) = source.replicas.iter().find(|node| !cut.has_view(**node, partition)) {
+        if let Some(node) = source.replicas.iter().find(|node| !cut.replicas(partition).contains(node)) {
             return Err(BackupError::Refused(format!("node {node} has no view of partition {partition}")));
         }
         steps.extend(asked.iter().map(|node| Step { node: *node, partition, cursor: 0 }));

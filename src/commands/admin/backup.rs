@@ -1,7 +1,7 @@
 //! DYN.BACKUP: the reads from which `backup` builds a run. Their replies are binary: see `wire`.
 //!
 //! VERSIONS and KEYS ask one replica of a partition, and `shard/execution/backup.rs` answers them. DUMP is a data command.
-//! CUT is a job in `shard/routing/cuts.rs`.
+//! CUT and UPLOAD are jobs in `shard/routing/cuts.rs`.
 //!
 //! Invariant: a reply has values only in the encodings of `annulus_rdb`, never in their stored form. The exception is KEYS
 //! with a cut.
@@ -35,6 +35,8 @@ pub(crate) const NO_CUT: &str = "NOCUT";
 pub(crate) const NOT_FINALIZED: &str = "the upgrade to version 0.4 is not finalized";
 /// A node lists changed keys for at most so long without hearing of their reader.
 const CHANGES_S_MAX: u32 = 3 * 3600;
+/// The longest task of UPLOAD. It fits a command for another node.
+pub(crate) const TASK_BYTES_MAX: usize = 60 << 10;
 const MISSING_PAGES_MAX: usize = 1024;
 
 pub(crate) static ROWS: &[Row] = rows! { Server:
@@ -55,12 +57,15 @@ static SUBCOMMANDS: &[Row] = rows! { Server:
     "dyn.backup|keys" -5 () [ADMIN NOSCRIPT] "0.2.0"
         => served(Command::DynBackupKeys, Route::Replica, "node partition hashes [cut]", "O(N) for N hashes",
             "Internal: returns the names of keys in one replica, or their objects at a cut.");
+    "dyn.backup|upload" 5 () [ADMIN NOSCRIPT] "0.4.0"
+        => served(Command::DynBackup, Route::Replica, "node partition task", "O(1)",
+            "Internal: has a replica upload a partition of a backup, and returns how far it is.");
     "dyn.backup|versions" -5 () [ADMIN NOSCRIPT] "0.2.0"
         => served(Command::DynBackupVersions, Route::Replica, "node partition cursor [cut [since]]", "O(1) for each step",
             "Internal: returns the hashes and versions of the next keys in one replica.");
 };
 
-/// The replica that VERSIONS or KEYS asks.
+/// The replica that VERSIONS, KEYS or UPLOAD asks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replica {
     pub(crate) node: NodeId,
@@ -68,7 +73,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Parses the arguments of both commands. The error is the reply.
+    /// Parses the arguments that these commands share. The error is the reply.
     pub(crate) fn parse(args: Args<'_>, partitions: u32) -> Result<Self, &'static str> {
         let node = number(args[2]).and_then(NodeId::checked).ok_or("ERR the node is its id as a decimal number")?;
         let partition = number(args[3]).filter(|partition| *partition < partitions.into());

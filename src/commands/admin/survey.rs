@@ -35,6 +35,7 @@ use crate::commands::admin::changes;
 use crate::commands::data::parse_integer;
 use crate::commands::fields::Fields;
 use crate::commands::table::{Command, Route, Row, rows};
+use crate::node::shared::uploads::UploadState;
 use crate::node::telemetry::load_history::SECONDS_MAX;
 use crate::node::telemetry::recent_log::LogLine;
 use crate::node::view::cluster_view::ClusterView;
@@ -91,6 +92,8 @@ pub(crate) enum Question {
         cut: u64,
         changes_s: u32,
     },
+    /// Uploads a partition of a backup. The task is the next argument.
+    Upload,
 }
 
 /// A core's answer to the [`Question`] of the same name.
@@ -108,6 +111,7 @@ pub(crate) enum Report {
     Hints(Vec<u64>),
     /// Whether the node has a confirmed view of the cut.
     Cut(bool),
+    Upload(UploadState),
 }
 
 impl Report {
@@ -227,7 +231,11 @@ impl Survey {
             Question::Events => self.with_missing(events::merge(self)),
             Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),
-            Question::Hints | Question::ConfirmCut { .. } | Question::RenewCut { .. } | Question::EndCut { .. } => {
+            Question::Hints
+            | Question::ConfirmCut { .. }
+            | Question::RenewCut { .. }
+            | Question::EndCut { .. }
+            | Question::Upload => {
                 unreachable!("a cut writes its own reply")
             }
         };

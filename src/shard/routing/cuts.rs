@@ -17,7 +17,7 @@ use super::dispatch::{Dispatch, DispatchResult};
 use crate::bugs;
 use crate::commands::Args;
 use crate::commands::backup::wire::TakenCut;
-use crate::commands::backup::{self, NO_CUT, NOT_FINALIZED};
+use crate::commands::backup::{self, NO_CUT, NOT_FINALIZED, Replica, TASK_BYTES_MAX};
 use crate::commands::survey::{self, Question, Report};
 use crate::limits::CUT_WITHIN;
 use crate::node::Phase;
@@ -55,6 +55,22 @@ impl<D: Disk> Dispatch<'_, D> {
             self.spawn(JOB, take(io, random));
         }
         self.requester.replies.exempt_last_from_timing();
+        Ok(())
+    }
+
+    /// DYN.BACKUP UPLOAD: passes a task on to a member, and returns that one's report.
+    pub(super) fn route_upload(&mut self, args: Args<'_>) -> DispatchResult {
+        let Replica { node, partition } = Replica::parse(args, self.core.map.partitions())?;
+        let view = &self.core.cluster.view;
+        if node == view.own || view.member(node).is_none() || args[4].len() > TASK_BYTES_MAX {
+            return Err("ERR the node is no other member, or the task is too long".into());
+        }
+        let peer = core_at(view, &self.core.map, node, partition);
+        let (io, task) = (self.core.jobs.io(), args[4].to_vec());
+        self.spawn("upload", async move {
+            let part = part_with(&io.view(), peer, Question::Upload, &task);
+            Ok(io.send(part).await.to_vec())
+        });
         Ok(())
     }
 }
@@ -113,10 +129,17 @@ fn describe(core: &CoreView, id: CutId, members: &BTreeSet<NodeId>) -> TakenCut 
         let mut nodes = if view.is_standalone() { vec![view.own] } else { view.routes.owners(partition).to_vec() };
         nodes.retain(|node| members.contains(node));
         nodes.sort_by_key(|node| view.routes.is_demoted(*node));
-        nodes
+        (partition, nodes)
     };
     let replicas = partitions(core).map(replicas_of).collect();
-    TakenCut { id, unix_ms: core.unix_ms, flushed_to: view.dead, nearest: view.own, replicas }
+    TakenCut {
+        id,
+        unix_ms: core.unix_ms,
+        flushed_to: view.dead,
+        nearest: view.own,
+        partitions: core.map.partitions(),
+        replicas,
+    }
 }
 
 pub(super) fn partitions(core: &CoreView) -> impl Iterator<Item = u16> + Clone + use<> {
@@ -230,11 +253,16 @@ fn linked_core(core: &CoreView, node: NodeId) -> PeerCore {
     core_at(&core.cluster.view, &core.map, node, partition)
 }
 
-fn part_for(core: &CoreView, peer: PeerCore, question: Question) -> Part {
+/// A question with its argument.
+pub(super) fn part_with(core: &CoreView, peer: PeerCore, question: Question, argument: &[u8]) -> Part {
     let row = survey::report_row();
     let question = serde_json::to_vec(&question).expect("a question has only plain values");
-    let args = [row.name.as_bytes(), &question, b""];
-    Part::at(core, peer, &Request::internal(row, &args), Expected::Key).with_deadline(core.now_us() + REPORT_US)
+    let args = [row.name.as_bytes(), &question, argument];
+    Part::at(core, peer, &Request::internal(row, &args), Expected::Key)
+}
+
+fn part_for(core: &CoreView, peer: PeerCore, question: Question) -> Part {
+    part_with(core, peer, question, b"").with_deadline(core.now_us() + REPORT_US)
 }
 
 /// Asks some cores at once, and returns the reports that come in time.

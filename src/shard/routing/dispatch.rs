@@ -201,6 +201,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::Session => self.answer(row, args)?,
             Route::EveryCore(kind) => self.route_all_keys(row, kind, args)?,
             Route::Range => self.route_range(row, args)?,
+            Route::Replica if row.name == "dyn.backup|upload" => self.route_upload(args)?,
             Route::Replica if row.command() == Some(Command::DynBackup) => self.route_cut(args)?,
             Route::Replica => self.route_to_replica(row, args)?,
             Route::Report => unreachable!("no name resolves to its row"),

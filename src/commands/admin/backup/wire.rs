@@ -5,11 +5,12 @@
 //! hash      the upper 72 bits, big-endian    page   number │ number (version)
 //!
 //! CUT       number (the cut) │ number (its time) │ number (FLUSHALL marker) │ number (the node that has taken it) │
-//!           (number (of replicas) │ number (a replica with a view)*)+               for each partition
+//!           number (of partitions) │ (number (partition) │ number (of replicas) │ number (a replica with a view)*)*
 //! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
 //!   since a cut  replica │ number (its keys) │ number (the next cursor) │ hash*
 //! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
 //!   at a cut  replica │ (bytes (stored name) │ u8 (1 if the last write wins) │ bytes (object; none if absent))+
+//! UPLOAD    a report in JSON; `backup/upload/task.rs` has the task and its result
 //! replica   number (routes fingerprint) │ number (replicas) │ number (FLUSHALL marker) │ number (eviction horizon)
 //! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
 //!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
@@ -17,6 +18,7 @@
 //! wanted    (0 │ hash  or  1 │ number (tree) │ number (of a page)  or  2)*             2 is the commit record
 //! ```
 
+use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 pub(crate) use annulus_backup_format::parts::{HASH_BYTES, Input, Sibling, put_hash};
@@ -74,6 +76,10 @@ fn take_node_id(input: &mut Input<'_>) -> Option<NodeId> {
     NodeId::checked(input.number()?)
 }
 
+fn take_replicas(input: &mut Input<'_>) -> Option<(u16, Vec<NodeId>)> {
+    Some((input.number()?, (0..input.number::<u8>()?).map(|_| take_node_id(input)).collect::<Option<_>>()?))
+}
+
 /// The reply to CUT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TakenCut {
@@ -83,17 +89,21 @@ pub(crate) struct TakenCut {
     pub(crate) flushed_to: Clock,
     /// The node through which it is read.
     pub(crate) nearest: NodeId,
+    pub(crate) partitions: u32,
     /// For each partition, the replicas whose views count, in the order of the ring. Slow ones come last.
-    pub(crate) replicas: Vec<Vec<NodeId>>,
+    pub(crate) replicas: BTreeMap<u16, Vec<NodeId>>,
 }
 
 impl TakenCut {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for number in [self.id.number(), self.unix_ms, self.flushed_to.raw(), self.nearest.raw()] {
+        for number in
+            [self.id.number(), self.unix_ms, self.flushed_to.raw(), self.nearest.raw(), self.partitions.into()]
+        {
             put_varint(&mut out, number);
         }
-        for replicas in &self.replicas {
+        for (partition, replicas) in &self.replicas {
+            put_varint(&mut out, *partition);
             put_varint(&mut out, replicas.len() as u64);
             replicas.iter().for_each(|node| put_varint(&mut out, node.raw()));
         }
@@ -107,7 +117,8 @@ impl TakenCut {
             unix_ms: input.number()?,
             flushed_to: take_clock(&mut input)?,
             nearest: take_node_id(&mut input)?,
-            replicas: input.all(|input| (0..input.number::<u8>()?).map(|_| take_node_id(input)).collect())?,
+            partitions: input.number()?,
+            replicas: input.all(take_replicas)?.into_iter().collect(),
         })
     }
 }

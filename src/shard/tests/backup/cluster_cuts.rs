@@ -66,7 +66,10 @@ fn a_member_that_does_not_answer_in_time_does_not_count() {
     let mut fleet = Fleet::new(3, 1);
     write(&mut fleet, 0, "DYN.CONSISTENCY W 3; SET {06S} 1");
     fleet.silent.insert(2);
-    assert_eq!(BTreeSet::from_iter(take_cut(&mut fleet).replicas.concat()), [node_id(0), node_id(1)].into());
+    assert_eq!(
+        BTreeSet::from_iter(take_cut(&mut fleet).replicas.into_values().flatten()),
+        [node_id(0), node_id(1)].into()
+    );
 }
 
 #[test]

@@ -93,6 +93,20 @@ impl BackupConnection for Connection<'_> {
     fn pause(&mut self, time: Duration) {
         self.run_for(micros(time));
     }
+
+    fn visit(&mut self, member: u64, work: &mut dyn FnMut(&Node, &mut dyn BackupConnection)) {
+        let serving =
+            self.world.machines.iter().enumerate().filter_map(|(node, machine)| Some((node, machine.serving()?)));
+        let mut serving = serving.map(|(node, process)| (node, Arc::clone(process)));
+        let Some((node, process)) = serving.find(|(_, process)| process.view.get().own.raw() == member) else { return };
+        let violation = self.violation.take();
+        let mut connection =
+            Connection { world: self.world, node, process: Arc::clone(&process), client: None, violation };
+        work(&process, &mut connection);
+        let Connection { client, violation, .. } = connection;
+        self.violation = violation;
+        client.into_iter().for_each(|client| self.world.disconnect(client));
+    }
 }
 
 impl World {
@@ -179,6 +193,11 @@ impl World {
         self.tell(|| format!("n{node} begins a backup"));
         let began = self.now;
         let process = Arc::clone(self.machines[node].serving().expect("the leader serves"));
+        for process in self.machines.iter().filter_map(|machine| machine.serving()) {
+            if random.one_in(4) {
+                SimulatedBackups::share_uploads(process);
+            }
+        }
         let time_per_byte = Duration::from_nanos(*random.pick(&[0, 500, 5000]));
         let mut connection =
             Connection { world: self, node, process: Arc::clone(&process), client: None, violation: None };
@@ -190,6 +209,7 @@ impl World {
             Ok(run) if run.is_consistent => {
                 self.tally.consistent_backups += 1;
                 self.tally.deltas += u64::from(run.is_delta);
+                self.tally.uploads += run.uploads;
                 self.tally.keys += run.keys.len() as u64;
                 let workload = self.backups.workload.as_ref().expect("the clients have begun");
                 workload.check(&run.keys, began).map_err(|text| {
@@ -212,12 +232,16 @@ impl World {
 
 impl NodeTally {
     pub(super) fn backup_gates(&self) -> Result<(), String> {
-        if self.consistent_backups > 2 * self.failed_backups && self.deltas > 0 && self.acknowledged > 0 {
+        if self.consistent_backups > 2 * self.failed_backups
+            && self.deltas > 0
+            && self.uploads > 0
+            && self.acknowledged > 0
+        {
             Ok(())
         } else {
-            let Self { consistent_backups, deltas, failed_backups, .. } = self;
+            let Self { consistent_backups, deltas, uploads, failed_backups, .. } = self;
             Err(format!(
-                "{consistent_backups} backups were consistent, {deltas} of them deltas, and {failed_backups} have failed"
+                "{consistent_backups} backups were consistent, {deltas} of them deltas, with {uploads} uploads by members, and {failed_backups} have failed"
             ))
         }
     }
