@@ -77,6 +77,19 @@ pub(super) struct StoredObject {
     /// In its keyspace, the last write wins.
     pub(super) is_lww: bool,
     pub(super) object: Vec<u8>,
+    /// The size and the checksum of the whole object, while only its first slices are read.
+    whole: (usize, u32),
+}
+
+impl StoredObject {
+    fn take(input: &mut Input<'_>) -> Option<Self> {
+        Some(Self {
+            name: input.bytes()?.to_vec(),
+            is_lww: input.byte()? != 0,
+            whole: (input.number()?, input.number()?),
+            object: input.bytes()?.to_vec(),
+        })
+    }
 }
 
 /// A replica's reply to KEYS.
@@ -268,13 +281,33 @@ impl Cut {
         replica: (NodeId, u16),
         wanted: &[Wanted],
     ) -> Result<ReplicaRead, Unanswered> {
-        let wanted = &wanted[..wanted.len().min(HASHES_MAX)];
-        let reply = self.ask(cluster, b"KEYS", replica, &wire::encode_wanted(wanted))?;
+        let mut read = self.read_slices(cluster, replica, 0, &wanted[..wanted.len().min(HASHES_MAX)])?;
+        let position = read.objects.len() - 1;
+        let last = &mut read.objects[position];
+        while last.object.len() < last.whole.0 {
+            let next = self.read_slices(cluster, replica, last.object.len(), &wanted[position..=position])?;
+            let next = &next.objects[0];
+            if next.whole != last.whole || next.object.is_empty() {
+                // One of its siblings has expired meanwhile.
+                return Err(Unanswered::Failed(BackupError::Read("a large value has changed its size".to_owned())));
+            }
+            last.object.extend_from_slice(&next.object);
+        }
+        Ok(read)
+    }
+
+    /// One KEYS. The first object begins at an offset, and the last may be incomplete.
+    fn read_slices(
+        &self,
+        cluster: &mut dyn Client,
+        replica: (NodeId, u16),
+        offset: usize,
+        wanted: &[Wanted],
+    ) -> Result<ReplicaRead, Unanswered> {
+        let reply = self.ask(cluster, b"KEYS", replica, &wire::encode_wanted(offset, wanted))?;
         let mut input = Input::new(&reply);
         let replica = ReplicaAtCut::take(&mut input);
-        let objects = input.all(|it| {
-            Some(StoredObject { name: it.bytes()?.to_vec(), is_lww: it.byte()? != 0, object: it.bytes()?.to_vec() })
-        });
+        let objects = input.all(StoredObject::take);
         match (replica, objects) {
             (Some(replica), Some(objects)) if (1..=wanted.len()).contains(&objects.len()) => {
                 Ok(ReplicaRead { replica, objects })

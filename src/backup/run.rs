@@ -102,6 +102,11 @@ impl Pass {
         self.uploaders.count()
     }
 
+    /// Renews its cut, although all workers may be waiting for the store or the rate.
+    pub(crate) fn keep_cut(&self, cluster: &mut dyn Cluster) {
+        self.cut().inspect(|cut| cut.maybe_renew(cluster));
+    }
+
     /// Its cut, unless that is lost.
     fn cut(&self) -> Option<&Cut> {
         if self.loss.get().is_some() { None } else { self.cut.as_ref() }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use annulus_cluster::base::feature::Feature;
@@ -36,6 +37,12 @@ const TICK: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// A run that has failed is repeated after this time, or after `backup-every`.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
+/// A run renews its cut at least this often.
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// Tombstone GC skips the partitions that a run has yet to read, and visits each every 20 s. So the runs of a cluster leave
+/// a gap of this time at least so often.
+const GC_GAP: Duration = Duration::from_secs(25);
+const GC_GAP_EVERY: Duration = Duration::from_secs(600);
 /// The members list changed keys for twice `backup-every`, and for so much longer.
 const CHANGES_MARGIN: Duration = Duration::from_secs(60);
 
@@ -55,14 +62,21 @@ fn keep_schedule(node: &Node, target: &Target) {
     let (mut looked, mut not_before) = (None::<Instant>, Instant::now());
     let mut newest = None;
     let mut chain = None;
+    let mut last_end = Instant::now();
+    let mut last_gap = Instant::now();
     while node.phase() == Phase::Ready {
-        let is_due = || is_due(node);
-        if is_due() && Instant::now() >= not_before || looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
+        if last_end.elapsed() >= GC_GAP || node.view.get().is_standalone() {
+            last_gap = Instant::now();
+        }
+        let may_run = || is_due(node) && Instant::now() >= not_before && last_gap.elapsed() < GC_GAP_EVERY;
+        if may_run() || looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
             looked = Some(Instant::now());
             look(node, target, &mut newest);
-            if is_due() && Instant::now() >= not_before && run_scheduled(node, target, &mut chain).is_err() && is_due()
-            {
-                not_before = Instant::now() + RETRY_AFTER.min(node.config.backup.every.unwrap_or(RETRY_AFTER));
+            if may_run() {
+                if run_scheduled(node, target, &mut chain).is_err() && is_due(node) {
+                    not_before = Instant::now() + RETRY_AFTER.min(node.config.backup.every.unwrap_or(RETRY_AFTER));
+                }
+                last_end = Instant::now();
             }
         }
         std::thread::sleep(TICK);
@@ -234,14 +248,24 @@ fn read_users_of_majority(session: &mut Session<'_>) -> Result<(), BackupError> 
 
 /// Makes a pass on several threads.
 fn run_workers<'a>(run: &Run<'_>, pass: &Pass, connect: impl Fn() -> Session<'a> + Sync) -> Result<(), BackupError> {
-    let work = || {
+    // Each worker has a sender, so the channel closes when the last one ends.
+    let (alive, all_ended) = mpsc::channel::<()>();
+    let work = |_alive| {
         lower_priority();
         run.work(pass, &mut connect())
     };
     std::thread::scope(|scope| {
-        let start = |_| std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work);
+        let work = &work;
+        let start = move |_| {
+            let alive = alive.clone();
+            std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, move || work(alive))
+        };
         let workers = (0..WORKERS * pass.uploaders().min(UPLOADERS_MAX)).map(start).collect::<Result<Vec<_>, _>>();
         let workers = workers.map_err(|error| BackupError::Refused(format!("a thread cannot be started: {error}")))?;
+        let mut session = connect();
+        while all_ended.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+            pass.keep_cut(&mut session);
+        }
         workers.into_iter().try_for_each(|worker| worker.join().expect("a panic ends the process"))
     })
 }

@@ -469,8 +469,8 @@ fn a_backup_of_each_format_is_restored() {
         let fixture = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));
         restore_fixture(&fixture);
         let list = Command::new(binary()).args(["admin", "backup", "list", "--backup", &fixture]).output().unwrap();
-        let last_column = if is_consistent { "yes" } else { "no" };
-        assert!(String::from_utf8_lossy(&list.stdout).trim_end().ends_with(last_column), "{list:?}");
+        let consistent = String::from_utf8_lossy(&list.stdout).split_whitespace().nth_back(1).map(|word| word == "yes");
+        assert_eq!(consistent, Some(is_consistent), "{list:?}");
     }
 }
 

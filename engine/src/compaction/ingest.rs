@@ -223,9 +223,9 @@ impl<D: Disk> Engine<D> {
     }
 
     fn take_into_memory(&mut self, record: &RecordRef<'_>) {
-        self.views.lose_changes();
         if self.supersedes_stored(record) {
             self.adopt_clocks(record.siblings().map(|sibling| sibling.dot), self.now_ms);
+            self.save_before_transfer(record.partition(), IndexHash::of(record.hash()));
             self.enter_in_memory(record.partition(), record.bytes().to_vec());
             self.counts.records_taken += 1;
         }
@@ -272,7 +272,6 @@ impl<D: Disk> Engine<D> {
     /// Indexes a run's records, except those whose keys have changed in conflict meanwhile. Returns the number
     /// examined.
     pub(super) fn enter_received(&mut self, sealed: &Sealed, entries: impl Iterator<Item = Entry>) -> usize {
-        self.views.lose_changes();
         let partition = sealed.partition;
         // Entries arrive in hash order: a table that grew meanwhile would be crowded at its start, with long probes.
         self.keydir.index.reserve(partition, sealed.footer.entries() as usize - sealed.moved);
@@ -290,6 +289,7 @@ impl<D: Disk> Engine<D> {
             if !supersedes_stored || self.flush_all.hides(oldest) || arriving.binary_search(&entry.hash).is_ok() {
                 continue;
             }
+            self.save_before_transfer(partition, entry.hash);
             let place = Place { file: sealed.place_file, block: entry.place.block };
             let (entry, old) = self.enter(partition, &view, place, class_bytes(entry.size_class));
             self.gained(partition, &entry);

@@ -80,8 +80,7 @@ impl<F> Views<F> {
         self.list.iter_mut().for_each(|view| view.lose_partition(partition, &mut self.garbage));
     }
 
-    /// Call it when keys change without a write.
-    pub(crate) fn lose_changes(&mut self) {
+    fn lose_changes(&mut self) {
         self.follow();
         self.changes.lose(self.latest);
     }
@@ -162,6 +161,16 @@ impl<D: Disk> Engine<D> {
             let entry = self.keydir.index.get(partition, hash).expect("a visible key is indexed");
             let is_user_key = self.keydir.database_of(partition, &entry) != Database::HIDDEN;
             self.save_state(partition, hash.widen(), is_user_key);
+        }
+    }
+
+    /// The same before a record from another node's batch replaces a key, of which no write is pending.
+    #[inline]
+    pub(crate) fn save_before_transfer(&mut self, partition: u16, hash: IndexHash) {
+        if !self.views.cuts.is_idle() {
+            // Without the record's name, a page cannot be told from a key.
+            self.views.lose_changes();
+            self.save_state(partition, hash.widen(), false);
         }
     }
 

@@ -138,8 +138,8 @@ pub(crate) fn cut_message(args: Args<'_>) -> Result<Option<Question>, &'static s
     }
 }
 
-/// The keys and pages of KEYS with a cut.
-pub(crate) fn wanted(args: Args<'_>) -> Result<Vec<Wanted>, &'static str> {
+/// The keys and pages of KEYS with a cut, and the offset in the first one's object.
+pub(crate) fn wanted(args: Args<'_>) -> Result<(usize, Vec<Wanted>), &'static str> {
     wire::decode_wanted(args[4], HASHES_MAX).ok_or("ERR the keys and pages are malformed, or more than 128")
 }
 

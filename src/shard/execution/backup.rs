@@ -18,7 +18,7 @@ use super::Fetched;
 use super::jobs::{ExecutionIo, ExecutionJobs};
 use super::readings::Reading;
 use super::request::{ReplyTo, Request};
-use super::snapshot::hint_barrier::may_hand_off_to;
+use super::snapshot::hint_barrier::has_hints_for;
 use crate::bugs;
 use crate::commands::backup::wire::{self, ReplicaAtCut, Wanted};
 use crate::commands::backup::{self, Listing, NO_CUT, Replica};
@@ -30,6 +30,8 @@ use crate::shard::jobs::{JobResult, Receiver};
 const STEP_KEYS: usize = 1024;
 /// KEYS returns no further record of a cut beyond this size.
 const STEP_BYTES: usize = 256 << 10;
+/// It returns at most so much of an object, which can be larger than a reply to another node.
+const SLICE_BYTES: usize = 4 << 20;
 
 fn no_cut(why: ViewLost) -> String {
     format!("{NO_CUT} {why}")
@@ -59,8 +61,9 @@ pub(super) fn begin_reading_cut<D: Disk>(
         Wanted::Page(tree, number) => engine.key(&InternalName::Page(tree, number).encode(), partition).hash,
         Wanted::CommitRecord => engine.key(&CommitRecord::name(partition), partition).hash,
     };
-    let hashes = backup::wanted(request.args)?.into_iter().map(hash_of).collect();
-    jobs.spawn_command("backup", to, async move |io| read_cut(io, cut, partition, hashes).await);
+    let (offset, wanted) = backup::wanted(request.args)?;
+    let hashes = wanted.into_iter().map(hash_of).collect();
+    jobs.spawn_command("backup", to, async move |io| read_cut(io, cut, partition, hashes, offset).await);
     Ok(())
 }
 
@@ -83,7 +86,8 @@ fn replica_at<D: Disk>(core: &Core, engine: &Engine<D>, cut: CutId, partition: u
     })
 }
 
-async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hashes: Vec<u128>) -> JobResult {
+/// The first object is returned from an offset on.
+async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hashes: Vec<u128>, mut offset: usize) -> JobResult {
     let channels = io.clone();
     // A place on the disk is valid only in the step that has found it.
     let started = io.with(move |execution, core| {
@@ -117,7 +121,10 @@ async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hash
     for key in keys {
         object.clear();
         if let Some((key, record)) = key {
-            let record = record.await.map_err(|error| format!("ERR reading the value failed: {error}"))?;
+            let record = record.await.map_err(|error| {
+                let node = io.view().cluster.view.own;
+                format!("ERR node {node} cannot read a record: {error}; `annulus admin scrub now` and `scrub places` find it")
+            })?;
             key.encode_object(&record, &mut object);
             put_bytes(&mut content, record.key());
             content.push(io.view().cluster.view.routes.keyspaces().policy(record.key()).is_lww().into());
@@ -125,7 +132,14 @@ async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hash
             put_bytes(&mut content, &[]);
             content.push(0);
         }
-        put_bytes(&mut content, &object);
+        let rest = object.get(std::mem::take(&mut offset)..).ok_or("ERR the offset is beyond the object")?;
+        let slice = &rest[..rest.len().min(SLICE_BYTES)];
+        put_varint(&mut content, object.len() as u64);
+        put_varint(&mut content, if slice.len() < object.len() { crc32fast::hash(&object) } else { 0 });
+        put_bytes(&mut content, slice);
+        if slice.len() < rest.len() {
+            break;
+        }
     }
     let mut reply = Vec::new();
     writer::bulk(&mut reply, &content);
@@ -178,7 +192,7 @@ fn own_partition(core: &Core, request: &Request<'_>) -> Result<u16, String> {
 /// The members to which this core may yet hand off a hint.
 pub(in crate::shard) fn report_hints<D: Disk>(core: &Core, engine: &Engine<D>) -> Report {
     let members = core.cluster.view.members.iter().map(|member| member.node);
-    Report::Hints(members.filter(|node| may_hand_off_to(core, engine, *node)).map(|node| node.raw()).collect())
+    Report::Hints(members.filter(|node| has_hints_for(core, engine, *node)).map(|node| node.raw()).collect())
 }
 
 pub(in crate::shard) fn confirm_cut(core: &Core, cut: u64) -> Report {

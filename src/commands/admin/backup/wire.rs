@@ -9,13 +9,15 @@
 //! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
 //!   since a cut  replica │ number (its keys) │ number (the next cursor) │ hash*
 //! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
-//!   at a cut  replica │ (bytes (stored name) │ u8 (1 if the last write wins) │ bytes (object; none if absent))+
+//!   at a cut  replica │ (bytes (stored name) │ u8 (1 if the last write wins) │ slice)+      of the first that were wanted
+//! slice     number (bytes of the object; 0 if absent) │ number (its CRC-32, if this is only a part) │ bytes
 //! UPLOAD    a report in JSON; `backup/upload/task.rs` has the task and its result
 //! replica   number (routes fingerprint) │ number (replicas) │ number (FLUSHALL marker) │ number (eviction horizon)
 //! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
 //!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
 //! selection number (version) │ number*
-//! wanted    (0 │ hash  or  1 │ number (tree) │ number (of a page)  or  2)*             2 is the commit record
+//! wanted    number (offset in the first object) │
+//!           (0 │ hash  or  1 │ number (tree) │ number (of a page)  or  2)*             2 is the commit record
 //! ```
 
 use std::collections::BTreeMap;
@@ -163,8 +165,9 @@ pub(crate) enum Wanted {
     CommitRecord,
 }
 
-pub(crate) fn encode_wanted(wanted: &[Wanted]) -> Vec<u8> {
+pub(crate) fn encode_wanted(offset: usize, wanted: &[Wanted]) -> Vec<u8> {
     let mut out = Vec::new();
+    put_varint(&mut out, offset as u64);
     for record in wanted {
         match *record {
             Wanted::Key(hash) => {
@@ -182,18 +185,20 @@ pub(crate) fn encode_wanted(wanted: &[Wanted]) -> Vec<u8> {
     out
 }
 
-pub(super) fn decode_wanted(bytes: &[u8], count_max: usize) -> Option<Vec<Wanted>> {
+pub(super) fn decode_wanted(bytes: &[u8], count_max: usize) -> Option<(usize, Vec<Wanted>)> {
     const ITEM_BYTES_MAX: usize = 32;
     if bytes.len() > ITEM_BYTES_MAX * count_max {
         return None;
     }
-    let wanted = Input::new(bytes).all(|input| match input.byte()? {
+    let mut input = Input::new(bytes);
+    let offset = input.number()?;
+    let wanted = input.all(|input| match input.byte()? {
         0 => input.hash().map(Wanted::Key),
         1 => Some(Wanted::Page(TreeId(input.number()?), take_page_number(input)?)),
         2 => Some(Wanted::CommitRecord),
         _ => None,
     });
-    wanted.filter(|wanted| (1..=count_max).contains(&wanted.len()))
+    Some((offset, wanted.filter(|wanted| (1..=count_max).contains(&wanted.len()))?))
 }
 
 /// A node of a large collection's tree.

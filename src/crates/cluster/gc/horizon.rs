@@ -270,7 +270,8 @@ impl Horizons {
             HorizonStep::Trees => {
                 // Another replica may have reported a higher horizon meanwhile.
                 context.store.raise_floor(partition, round.floor);
-                context.common.counters.floors_raised += 1;
+                // The store keeps its horizon while a backup reads the partition.
+                context.common.counters.floors_raised += u64::from(context.store.floor(partition) >= round.floor);
                 round.step = HorizonStep::Announcing;
             }
             HorizonStep::Announcing => return self.end(handle),

@@ -17,7 +17,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::jobs::ExecutionIo;
 use crate::shard::jobs::io::CoreView;
 
-/// A longer backlog for another node delays the reply too.
+/// Of a backlog for another node, only so many hints are checked.
 const INSPECTED_HINTS_MAX: usize = 1024;
 const RESEND_US: u64 = 100_000;
 /// More than the longest backoff of hinted handoff.
@@ -60,16 +60,20 @@ fn fallbacks(core: &CoreView) -> BTreeMap<PeerCore, Vec<u16>> {
 }
 
 /// Whether this core has hints for a node, or for a former replica: those go to all replicas.
-pub(in crate::shard::execution) fn may_hand_off_to<D: Disk>(core: &Core, engine: &Engine<D>, node: NodeId) -> bool {
+/// A backlog that is too long to check counts.
+pub(super) fn may_hand_off_to<D: Disk>(core: &Core, engine: &Engine<D>, node: NodeId) -> bool {
+    engine.hint_targets().any(|(_, count)| count > INSPECTED_HINTS_MAX as u64) || has_hints_for(core, engine, node)
+}
+
+/// The same, by the first hints of each backlog. So the backlog for a member that is down does not count for the others.
+pub(in crate::shard::execution) fn has_hints_for<D: Disk>(core: &Core, engine: &Engine<D>, node: NodeId) -> bool {
     let view = &core.cluster.view;
-    engine.hint_targets().any(|(target, count)| {
+    engine.hint_targets().any(|(target, _)| {
         let Some(other) = view.active().find(|it| it.node != node && it.node.raw() == target) else { return true };
-        let mut may_reroute = count > INSPECTED_HINTS_MAX as u64;
-        if !may_reroute {
-            engine.hints(target, 0, INSPECTED_HINTS_MAX, |partition, _, _| {
-                may_reroute |= !view.routes.owners(partition).contains(&other.node);
-            });
-        }
+        let mut may_reroute = false;
+        engine.hints(target, 0, INSPECTED_HINTS_MAX, |partition, _, _| {
+            may_reroute |= !view.routes.owners(partition).contains(&other.node);
+        });
         may_reroute
     })
 }

@@ -117,3 +117,16 @@ fn two_cuts_are_read_at_once_and_a_third_is_refused() {
     let third = take_cut(&mut fleet);
     assert!(is_readable(&mut fleet, 1, 0, &third) && is_readable(&mut fleet, 1, 0, &cuts[1]));
 }
+
+#[test]
+fn a_backlog_of_hints_for_a_member_that_is_down_keeps_no_other_out_of_the_cut() {
+    let mut fleet = Fleet::new(4, 1);
+    let down = fleet.nodes[0].node.view.get().routes.owners(0)[0].raw() as usize - 1;
+    let leader = (down + 1) % 4;
+    fleet.cut_off(down);
+    fleet.publish();
+    write(&mut fleet, leader, &format!("MSET {}", words(0..1100, |it| format!("{{06S}}{it} 1"))));
+    let mut backups = Backups::new();
+    let run = backups.store_run(&mut fleet, leader, &mut |_| {}).unwrap();
+    assert!(run.cut_ms().is_some() && run.manifest().keys() == 1100);
+}

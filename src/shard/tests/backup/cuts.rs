@@ -230,7 +230,7 @@ fn a_read_of_a_cut_refuses_bad_arguments() {
         ("CUT 7 END x", "a number"),
         ("VERSIONS 1 0 0 7", "NOCUT the cut is unknown"),
         ("KEYS 1 0 x 7", "malformed"),
-        ("KEYS 1 0 \u{1}ab 7", "NOCUT the cut is unknown"),
+        ("KEYS 1 0 \u{1}\u{1}ab 7", "NOCUT the cut is unknown"),
     ] {
         let reply = fleet.ask(client, &format!("DYN.BACKUP {command}")).remove(0);
         assert!(reply.starts_with('-') && reply.contains(cause), "{command}: {reply}");

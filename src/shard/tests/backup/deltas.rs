@@ -192,8 +192,13 @@ fn a_delta_lacks_the_keys_that_a_cache_has_evicted() {
     fill(&mut scene, 0..20);
     scene.base();
     fill(&mut scene, 20..200);
-    let [delta, ordinary] = [scene.delta(), scene.base()].map(|run| scene.keys(run));
-    assert!(delta == ordinary && delta.len() < 180, "{} and {} keys", delta.len(), ordinary.len());
+    let count = |scene: &mut Scene| -> usize { write(&mut scene.fleet, 0, "DBSIZE")[0].trim_matches([':', '|']).parse().unwrap() };
+    let before = count(&mut scene);
+    let run = scene.delta();
+    let after = count(&mut scene);
+    let keys = scene.keys(run);
+    assert!((after..=before).contains(&keys.len()) && before < 180, "{after} <= {} <= {before}", keys.len());
+    assert!(!keys.contains_key(&(0, "0".to_owned())));
 }
 
 #[test]
