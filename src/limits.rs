@@ -77,6 +77,8 @@ pub(crate) const REPORT_WITHIN: Duration = Duration::from_millis(500);
 /// A member's view of a backup's cut counts only if the leader hears of it within this time. A member that restarts has
 /// forgotten the cut, so it opens no link for as long (rule BK3).
 pub const CUT_WITHIN: Duration = Duration::from_secs(1);
+/// For `annulus admin snapshot --all`, the members make their directories within this time.
+pub(crate) const SNAPSHOT_PREPARATION: Duration = Duration::from_secs(10);
 /// Maximum number of a core's surveys that wait for reports.
 pub(crate) const SURVEYS_MAX: usize = 128;
 /// The largest admission window: replicated commands that a core has in flight for its clients; further ones wait. Each

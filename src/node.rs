@@ -415,6 +415,7 @@ impl Node {
         let has_begun = self.snapshot_parts.compare_exchange(0, parts, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if has_begun {
             self.transaction_gate.close(parts.into());
+            self.backups.snapshot_cut.set(None);
         }
         has_begun
     }

@@ -17,6 +17,15 @@ pub(crate) const GC_PASSES_VIEW: Bug = Bug::new("gc-passes-view");
 /// A list of changed keys is read although it was lost, so a delta lacks keys.
 pub(crate) const LOST_CHANGES_COUNT: Bug = Bug::new("lost-changes-count");
 
+/// The log frames after a cut are written before a snapshot of that cut has fixed its contents.
+pub(crate) const SNAPSHOT_PASSES_CUT: Bug = Bug::new("snapshot-passes-cut");
+
 /// The deliberate bugs of this crate that are no variants of `Mutation`.
-pub const DELIBERATE_BUGS: &[Bug] =
-    &[VIEW_SAVES_NOTHING, KEPT_SEGMENT_REUSED, VIEW_OUTLASTS_FLUSH, GC_PASSES_VIEW, LOST_CHANGES_COUNT];
+pub const DELIBERATE_BUGS: &[Bug] = &[
+    VIEW_SAVES_NOTHING,
+    KEPT_SEGMENT_REUSED,
+    VIEW_OUTLASTS_FLUSH,
+    GC_PASSES_VIEW,
+    LOST_CHANGES_COUNT,
+    SNAPSHOT_PASSES_CUT,
+];

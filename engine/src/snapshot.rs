@@ -13,6 +13,8 @@
 //! last durable frames, and the runs that recovery would then accept. A run whose source segments are still in the
 //! cut's log is left out: after a real crash the file may continue with another run in its place.
 //!
+//! The snapshots of a whole cluster can share one cut instead: see `shared_cut`.
+//!
 //! An *open* snapshot takes later states of single keys until the caller closes it: see `supplement`.
 //!
 //! This is not yet a backup of a node: each core takes its cut at its own moment, and the caller decides when all parts
@@ -22,6 +24,7 @@
 //! copied; a snapshot leaves no pin behind, however it ends.
 
 mod manifest;
+mod shared_cut;
 mod step;
 mod supplement;
 
@@ -37,6 +40,7 @@ use crate::log::segments::{Segment, SegmentState};
 use crate::partition_files::{DIRECTORY, PartitionFiles};
 use crate::work::WorkKind;
 
+use self::shared_cut::SharedCut;
 use self::step::Piece;
 use self::supplement::{FileUse, Supplement};
 
@@ -263,11 +267,13 @@ pub(crate) struct Snapshots<F> {
     /// The snapshot in progress.
     current: Option<Box<Snapshot<F>>>,
     begun: u64,
+    /// The cut of that snapshot until it is taken, if the whole cluster shares it.
+    shared_cut: Option<SharedCut>,
 }
 
 impl<F> Snapshots<F> {
     pub(crate) fn new() -> Self {
-        Self { current: None, begun: 0 }
+        Self { current: None, begun: 0, shared_cut: None }
     }
 
     /// Whether the caller may yet add objects to a snapshot.
@@ -338,9 +344,16 @@ impl<D: Disk> Engine<D> {
 
     /// Starts the next step of the snapshot in progress.
     pub(crate) fn continue_snapshot(&mut self) {
+        self.follow_shared_cut();
         let Some(mut job) = self.snapshots.current.take() else { return };
         let logs = &self.wal.instances;
-        let is_through = || logs.iter().zip(job.first_after).all(|(log, first)| log.is_durable_before(first));
+        let first_after = match self.snapshots.shared_cut {
+            None => Some(job.first_after),
+            Some(SharedCut::Awaited(_)) => None,
+            Some(SharedCut::Closed { first_after }) => Some(first_after),
+        };
+        let is_through =
+            || first_after.is_some_and(|all| logs.iter().zip(all).all(|(log, first)| log.is_durable_before(first)));
         if job.busy || (job.stage == SnapshotStage::WaitingFrame && !is_through()) {
             self.snapshots.current = Some(job);
             return;
@@ -351,6 +364,7 @@ impl<D: Disk> Engine<D> {
                 job.supplement.paxos_watermark = Some(self.dots.clock.last().max(self.dots.highest));
             }
             job.stage = SnapshotStage::Linking;
+            self.end_shared_cut();
         }
         if let Some(step) = job.next_step(self.config.limits.compaction_read_bytes) {
             job.busy = true;
@@ -403,6 +417,7 @@ impl<D: Disk> Engine<D> {
     fn end_snapshot(&mut self, job: Snapshot<D::File>, result: Result<SnapshotReport, SnapshotError>) {
         assert!(result.is_err() || job.copies.is_empty(), "a snapshot that is complete has all its copies");
         job.copies.iter().for_each(|copy| self.unpin(copy));
+        self.end_shared_cut();
         let (core, directory) = (self.config.core, &job.directory);
         match &result {
             Ok(SnapshotReport { files, segments, linked_bytes, copied_bytes }) => {

@@ -405,6 +405,7 @@ impl<D: Disk> Engine<D> {
         // Partition and hash identify the record when it has become durable.
         assert!((fields.partition, fields.hash) == (key.partition, key.hash), "the record is the key's");
         assert!(self.partitions.contains(key.partition), "a core writes records of its own partitions");
+        self.follow_shared_cut();
         let log = &mut self.wal.instances[usize::from(instance)];
         let (commit, place) = log.append(bytes, oldest_clock(fields), self.now_us, &self.config.limits);
         record::encode(fields, place);
@@ -482,6 +483,9 @@ impl<D: Disk> Engine<D> {
             return;
         }
         if instance == usize::from(LARGE) && self.awaits_atomic_frame() {
+            return;
+        }
+        if self.is_held_by_snapshot(instance) {
             return;
         }
         match self.next_write(instance) {

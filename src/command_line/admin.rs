@@ -158,10 +158,13 @@ fn judge(answer: &Value, json: bool) -> (String, bool) {
     if let (Some(Value::List(missing)), None) = (answer.field("missing"), answer.field("reply")) {
         faults.extend(incomplete(missing.len()));
     }
+    let rows = if let Value::List(rows) = answer { rows } else { std::slice::from_ref(answer) };
+    if let Some(Value::Integer(missing @ 1..)) = rows.first().and_then(|row| row.field("missing_members")) {
+        eprintln!("annulus: {missing} of the members are down and have no snapshot; a restore treats theirs as lost");
+    }
     for fault in &faults {
         eprintln!("annulus: {fault}");
     }
-    let rows = if let Value::List(rows) = answer { rows } else { std::slice::from_ref(answer) };
     let has_succeeded =
         faults.is_empty() && rows.iter().all(|row| row.field("error").is_none_or(|it| *it == Value::Null));
     (if json { answer.to_json() } else { table::render(answer) }, has_succeeded)

@@ -46,6 +46,7 @@ Questions:
   backup now [full]         back the cluster up to the setting backup-to: see `annulus help backup`
   backup list|verify        list the backups there, or read and check them
   snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
+  snapshot DIR --all        write snapshots of all members, each to DIR/NODE on its machine, as of one moment
   forget loss GIVE-UP-DATA  go on after a loss of data that the status reports: see `annulus help machines`
   forget restore GIVE-UP-DATA  go on after a restore that may lack writes: see `annulus help snapshots`
   salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
@@ -81,6 +82,9 @@ pub(super) struct AdminFlags {
     /// that has the backups of another cluster, or has lost its own
     #[arg(long)]
     force: bool,
+    /// Only for snapshot: take one on every member, all of one moment
+    #[arg(long)]
+    all: bool,
     /// Only for restore and forget-missing: the data directory
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -131,6 +135,12 @@ impl AdminFlags {
             && !words.first().is_some_and(|word| ["apply", "backup"].contains(&word.to_ascii_lowercase().as_str()))
         {
             return Err(usage("--force is for leave, apply and backup now alone"));
+        }
+        if self.all {
+            if !matches!(words.as_slice(), [word, _] if word.eq_ignore_ascii_case("snapshot")) {
+                return Err(usage("--all is for snapshot DIR alone"));
+            }
+            words.push("ALL".to_owned());
         }
         words.extend(self.force.then(|| "FORCE".to_owned()));
         Ok(words)

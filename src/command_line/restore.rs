@@ -24,7 +24,7 @@ use annulus_engine::log_directory;
 use annulus_engine::snapshot::ManifestError;
 
 use crate::boot::check::DataLock;
-use crate::node::files::{members_file, users_file};
+use crate::node::files::{members_file, snapshot, users_file};
 use crate::node_meta::inventory::Inventory;
 use crate::node_meta::{self, NodeMeta};
 
@@ -157,7 +157,17 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
         let advice = "restore another snapshot, or start the node and read about damage in `annulus help operations`";
         damaged(format!("it is restored, but has damage: {error}; {advice}"))
     })?;
-    let advice = member.advice(new_cluster);
+    let mut advice = member.advice(new_cluster);
+    if source.meta.cluster.has_others {
+        advice += &match snapshot::read_cut(&source.root) {
+            Some(cut) => format!("\nits cut is {cut}: the restored nodes are of one moment if each prints the same"),
+            None => {
+                "\nseparate snapshots are not one cut, so the restored nodes can have part of a transaction; those of \
+                     `annulus admin snapshot DIR --all` are"
+                    .to_owned()
+            }
+        };
+    }
     let cores = source.meta.cores;
     Ok(format!(
         "restored {files} partition files and {segments} segments of {cores} cores, {bytes} bytes, to {}\nthe node takes a new incarnation when it starts\n{advice}",

@@ -23,6 +23,7 @@ mod copies;
 pub(crate) mod keyspaces;
 mod safety;
 pub(super) mod salvage;
+pub(crate) mod snapshot;
 pub(crate) mod survey;
 mod upgrade;
 
@@ -34,14 +35,11 @@ use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus
 use annulus_net::resp::{Protocol, writer};
 
 use super::Args;
-use super::acl::user::DEFAULT;
 use super::data::parse_integer;
 use super::fields::Fields;
 use super::session::{Answer, CorePart, SessionCommand};
 use super::table::{self, Command, Gather};
-use crate::config::Durability;
 use crate::node::Node;
-use crate::node::files::snapshot::parse_directory;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, BackupAction, Configured};
 use crate::node::telemetry::metrics::Metric;
 
@@ -123,10 +121,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Some(_) => Answer::EveryCore(Gather::Positions),
             None => context.refuse("ERR the scrub can be asked for PLACES, or told NOW"),
         },
-        Command::DynAdminSnapshot => match may_snapshot(context, args[2]) {
-            Ok(()) => Answer::EveryCore(Gather::Positions),
-            Err(text) => context.refuse(text),
-        },
+        Command::DynAdminSnapshot => snapshot::run(context, args).unwrap_or_else(|text| context.refuse(text)),
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
     }
 }
@@ -214,21 +209,6 @@ fn write_hot_keys(context: &mut SessionCommand<'_>) {
             .flag("hot", key.is_hot)
             .write(context.out);
     }
-}
-
-/// Checks that a snapshot can start, and marks it as in progress.
-fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'static str> {
-    parse_directory(directory)?;
-    let reads_all = context.client.restricted_user().is_none_or(|user| user.may_read(b"", false));
-    if (context.client.user_name() != DEFAULT || !reads_all) && context.node.config.security.snapshot_root.is_none() {
-        return Err(
-            "ERR only the user default may take a snapshot, and only with all keys, unless the node has the setting snapshot-root",
-        );
-    }
-    if context.node.config.durability == Durability::Memory {
-        return Err("ERR with memory durability nothing is on disk that could be kept");
-    }
-    if context.node.begin_snapshot() { Ok(()) } else { Err("BUSY a snapshot is in progress: one at a time") }
 }
 
 /// One core's part of a snapshot.

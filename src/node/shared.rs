@@ -12,6 +12,7 @@ pub(crate) mod monitors;
 pub(crate) mod page_budget;
 pub(crate) mod running_scripts;
 pub mod scripts;
+pub(crate) mod snapshot_cut;
 pub(crate) mod startup;
 pub mod subscriptions;
 pub(crate) mod tracking;

@@ -1,11 +1,12 @@
 //! This core's part of a survey or a trace. A report bypasses the admission window: operators ask most under overload.
 
-use annulus_engine::Disk;
+use annulus_engine::{CutId, Disk};
 use annulus_net::resp::writer;
 
 use super::Shard;
 use super::execution::request::{Reply, ReplyTo, Request};
 use super::execution::{Answers, backup};
+use super::routing::snapshots;
 use super::routing::traces::RunningTrace;
 use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
@@ -13,11 +14,17 @@ impl<D: Disk> Shard<D> {
     /// Answers a question, which may come from another node.
     #[cold]
     pub(super) fn report(&mut self, request: &Request<'_>, to: ReplyTo) {
+        let question = serde_json::from_slice(request.args[1]);
+        if let Ok(Question::Snapshot(order)) = question {
+            let job = snapshots::take_own(self.core.jobs.io(), order, request.args[2].to_vec());
+            let job = self.core.jobs.add_command("snapshot", to, job);
+            return self.core.jobs.start(job);
+        }
         let (core, execution, mut router) = self.layers();
         router.answer(core, to, |core, out| {
             let node = &core.node;
             let now_us = core.now_us();
-            let report = match serde_json::from_slice(request.args[1]) {
+            let report = match question {
                 Ok(Question::Load { seconds }) => load::report(node, now_us, seconds),
                 Ok(Question::History { seconds }) => load::report_history(node, now_us, seconds),
                 Ok(Question::Moves) => moves::report(node, core.number, execution.engine(), now_us),
@@ -32,7 +39,14 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::RenewCut { cut, released }) => backup::renew_cut(core, cut, released),
                 Ok(Question::EndCut { cut, changes_s }) => backup::end_cut(core, cut, changes_s),
                 Ok(Question::Upload) => Report::Upload(node.backups.uploads.ask(request.args[2], now_us)),
-                Err(_) => {
+                Ok(Question::SnapshotReady { cut }) => Report::Cut(
+                    CutId::new(cut).is_some_and(|cut| node.backups.snapshot_cut.is_awaited(cut, core.map.cores())),
+                ),
+                Ok(Question::SnapshotPart(order)) => {
+                    execution.begin_shared_snapshot(core, request.args[2], order, to);
+                    return Reply::Later;
+                }
+                Ok(Question::Snapshot(_)) | Err(_) => {
                     writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;
                 }

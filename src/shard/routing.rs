@@ -44,6 +44,7 @@ mod scan;
 pub(in crate::shard) mod script_listing;
 mod shedding;
 pub(in crate::shard) mod signal;
+pub(super) mod snapshots;
 mod surveys;
 pub(in crate::shard) mod traces;
 mod tracking;

@@ -1,6 +1,7 @@
 //! Disaster recovery: all nodes restored from snapshots, a rolled-back data directory, a cloned one, and the status
 //! that must report them truthfully.
 
+use std::convert::identity;
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Output};
@@ -29,7 +30,7 @@ fn check(port: u16) -> (String, bool) {
     (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success())
 }
 
-fn wait_healthy(port: u16) {
+pub(crate) fn wait_healthy(port: u16) {
     wait_until("the status check to pass", || check(port).1);
 }
 
@@ -67,11 +68,20 @@ fn with_snapshots(name: &str, nodes: usize) -> (Cluster, Vec<String>) {
 }
 
 /// Restores a snapshot as a node of the cluster `drill`, and starts it.
-fn restore_apart(cluster: &Cluster, places: &[Place], snapshots: &[String], number: usize) -> Node {
+pub(crate) fn restore_apart(
+    cluster: &Cluster,
+    places: &[Place],
+    snapshots: &[String],
+    number: usize,
+    change: impl FnOnce(Options) -> Options,
+) -> Node {
     let (place, seeds) = (&places[number], places.iter().map(Place::as_seed).collect::<Vec<_>>());
     let output = admin(&["restore", &snapshots[number], "--data", text(&place.data), "--cluster", "drill"]);
     assert!(output.status.success(), "{output:?}");
-    let options = cluster.options_at(place, "drill", cluster.secret());
+    let is_one_cut = Path::new(&snapshots[number]).join("cut").exists();
+    let says = if is_one_cut { "its cut is" } else { "separate snapshots are not one cut" };
+    assert!(String::from_utf8_lossy(&output.stdout).contains(says), "{output:?}");
+    let options = change(cluster.options_at(place, "drill", cluster.secret()));
     options.without("--seeds").argument("--seeds").argument(&seeds.join(",")).start()
 }
 
@@ -133,7 +143,7 @@ fn a_drill_waits_for_the_last_snapshot_and_leaves_the_running_cluster_alone() {
     let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
     let same_name = admin(&["restore", &snapshots[0], "--data", text(&places[0].data), "--cluster", "test"]);
     assert!(String::from_utf8_lossy(&same_name.stderr).contains("another name"), "{same_name:?}");
-    let restore = |number: usize| restore_apart(&cluster, &places, &snapshots, number);
+    let restore = |number: usize| restore_apart(&cluster, &places, &snapshots, number, identity);
     let early = [restore(1), restore(0)];
     wait_for_two_of_three(&early);
     wait_until("the drill to say that it cannot serve", || {
@@ -158,7 +168,7 @@ fn six_nodes_restored_in_any_order_with_deletes_in_between_lose_no_key() {
     let places: Vec<Place> = (0..6).map(|number| cluster.place_apart(number)).collect();
     let (mut nodes, mut deleted, mut in_doubt) = (Vec::new(), Vec::new(), Vec::new());
     for number in [4, 1, 5, 0, 3, 2] {
-        nodes.push(restore_apart(&cluster, &places, &snapshots, number));
+        nodes.push(restore_apart(&cluster, &places, &snapshots, number, identity));
         let mut client = nodes[0].client();
         wait_until("the new node to be heard", || {
             let members = client.words("DYN.ADMIN MEMBERS");
@@ -188,7 +198,7 @@ fn six_nodes_restored_in_any_order_with_deletes_in_between_lose_no_key() {
 fn a_lost_snapshot_is_given_up_by_name() {
     let (cluster, snapshots) = with_snapshots("give-up", 3);
     let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
-    let early = [0, 1].map(|number| restore_apart(&cluster, &places, &snapshots, number));
+    let early = [0, 1].map(|number| restore_apart(&cluster, &places, &snapshots, number, identity));
     let missing = wait_for_two_of_three(&early);
     let mut client = early[0].client();
     // REMOVE replies after a minute in which other members may object, or after two if the node has stalled.

@@ -66,6 +66,11 @@ impl<F> Views<F> {
         self.changes.set_needed_since(views.iter().map(|kept| kept.cut).chain(self.changes_since).min());
     }
 
+    /// The last cut that the node has taken.
+    pub(crate) fn latest_cut(&self) -> Option<CutId> {
+        self.cuts.latest()
+    }
+
     /// Drops all views, and the list of changes.
     pub(crate) fn lose(&mut self, why: ViewLost) {
         self.lose_changes();

@@ -570,6 +570,15 @@ impl LogInstance {
         self.spares.iter().chain(&self.passed).map(|file| segments.get(*file).bytes).sum()
     }
 
+    /// Lets no further record into the frames that exist now. Returns the ordinal of the next one.
+    pub(crate) fn close_frames(&mut self, now_us: u64) -> u64 {
+        let next = self.next_ordinal;
+        if self.instance == SMALL && self.has_waiting() {
+            self.begin_frame(now_us);
+        }
+        next
+    }
+
     /// Queues an empty frame, to make the log tail durable.
     pub(crate) fn append_empty(&mut self, now_us: u64) {
         assert!(self.is_quiet(), "other frames carry the tail just as well");

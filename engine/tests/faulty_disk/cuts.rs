@@ -8,7 +8,9 @@ use annulus_engine::{CutId, Cuts, Durability, ScanEntry, ViewLost};
 use annulus_object::mutation::Bug;
 use annulus_object::{Clock, ObjectView};
 
+use crate::objects::{BASE, operate};
 use crate::support::{Node, Random, owned, partition_of, tiny};
+use crate::transfer::{move_partition, store};
 
 const SEEDS: u64 = 40;
 
@@ -276,4 +278,24 @@ fn a_flushall_costs_the_list_of_changes() {
     assert_eq!(run.changes(cut), Err(ViewLost::Changes));
     let _on = Bug::new("lost-changes-count").switch_on();
     assert_eq!(run.changes(cut), Ok(BTreeSet::new()));
+}
+
+#[test]
+fn a_view_lacks_the_keys_that_a_later_transfer_has_brought() {
+    for durability in [Durability::Sync, Durability::Memory] {
+        let [mut from, mut to] = [2, 3].map(|seed| store(seed, durability));
+        let mut random = Random(1);
+        (0..100).for_each(|step| operate(&mut from, &mut random, &BASE, step));
+        from.node.settle_all();
+        let cuts = Arc::new(Cuts::new(owned(0, 1).end.into()));
+        to.node.cores[0].follow_cuts(Arc::clone(&cuts));
+        let cut = cuts.next_id(0, 0);
+        cuts.take(cut);
+        for partition in owned(0, 1) {
+            move_partition(&mut from, &mut to, partition, 4096);
+            let listed = to.node.cores[0].scan_versions_at(cut, partition, 0, 1000, |_, _| panic!("a later key"));
+            assert_eq!(listed, Ok(None));
+        }
+        assert!(to.node.cores[0].keys() > 0);
+    }
 }

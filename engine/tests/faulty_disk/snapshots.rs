@@ -4,6 +4,11 @@
 //!
 //! `ANNULUS_SEEDS=600` makes more runs; `ANNULUS_SEED=n ANNULUS_SEEDS=1` replays one.
 
+use std::sync::Arc;
+
+use annulus_engine::Cuts;
+use annulus_object::mutation::Bug;
+
 use crate::support::{History, Node, Random, tiny};
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::snapshot::{Manifest, ManifestError, manifest_name};
@@ -50,7 +55,7 @@ impl Run {
                 self.node.write(&key, Some((value, 0)));
             }
             30..38 => self.node.write(&key, None),
-            38 => self.node.flush_all(0),
+            38 if self.node.is_alone => self.node.flush_all(0),
             _ => self.node.check(&key),
         }
         (0..self.random.below(3)).for_each(|_| drop(self.node.turn(self.random.below(3) as usize)));
@@ -245,4 +250,43 @@ fn a_snapshot_that_fails_leaves_no_pins() {
         assert!(run.node.snapshots.pop().expect("it has ended").is_ok(), "{what}");
         run.node.settle_all();
     }
+}
+
+/// Whether a member's snapshot has exactly the writes before its cut, also those that were not durable then.
+fn ends_at_its_cut(seed: u64) -> bool {
+    let mut run = Run::new(seed);
+    run.node.is_alone = false;
+    run.node.open(1, None).unwrap();
+    let cuts = Arc::new(Cuts::new(0));
+    run.node.cores[0].follow_cuts(Arc::clone(&cuts));
+    (0..run.random.below(150)).for_each(|_| run.operate());
+    let cut = cuts.next_id(0, 0);
+    run.node.cores[0].begin_snapshot_at(DIRECTORY, cut).unwrap();
+    while !run.node.cores[0].is_ready_for_cut() || !run.random.one_in(20) {
+        run.operate();
+    }
+    let keys: Vec<Vec<u8>> = (0..run.keys).map(|number| format!("key-{number}").into_bytes()).collect();
+    let expected: Vec<_> = keys.iter().map(|key| run.node.visible(key)).collect();
+    cuts.take(cut);
+    for _ in 0..10_000 {
+        if run.node.snapshots.is_empty() {
+            run.operate();
+        }
+    }
+    run.node.snapshots.pop().expect("the snapshot ends").unwrap();
+    run.node.settle_all();
+    assert_eq!(run.pinned(), 0, "seed {seed}");
+    let image = restored(&run.node.disk, &manifest_of(&run.node.disk).unwrap(), seed);
+    let mut node = Node::closed(image, Durability::Sync);
+    (node.limits, node.hot_log_bytes) = (run.node.limits.clone(), run.node.hot_log_bytes);
+    (node.incarnation, node.is_alone) = (run.node.incarnation + 1, false);
+    node.open(1, None).unwrap();
+    keys.iter().map(|key| node.read(key).unwrap()).eq(expected)
+}
+
+#[test]
+fn a_snapshot_of_a_cut_has_exactly_the_writes_before_it() {
+    seeds().for_each(|seed| assert!(ends_at_its_cut(seed), "seed {seed}"));
+    let _on = Bug::new("snapshot-passes-cut").switch_on();
+    assert!((1..=RUNS).any(|seed| !ends_at_its_cut(seed)));
 }

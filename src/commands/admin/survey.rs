@@ -94,6 +94,26 @@ pub(crate) enum Question {
     },
     /// Uploads a partition of a backup. The task is the next argument.
     Upload,
+    /// Takes a node's snapshot at a cut, below the directory in the next argument. The reply comes at its end, and is no
+    /// report: it has the cores' replies as one string.
+    Snapshot(SnapshotOrder),
+    /// One core's part of that.
+    SnapshotPart(SnapshotOrder),
+    /// Whether all cores of a node wait for the cut of that snapshot.
+    SnapshotReady {
+        cut: u64,
+    },
+}
+
+/// The snapshot that each member takes for `DYN.ADMIN SNAPSHOT directory ALL`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SnapshotOrder {
+    pub(crate) cut: u64,
+    /// The client needs no `snapshot-root`.
+    pub(crate) may_be_anywhere: bool,
+    pub(crate) is_resp3: bool,
+    /// The members that take none, because they are down.
+    pub(crate) missing_members: u64,
 }
 
 /// A core's answer to the [`Question`] of the same name.
@@ -109,7 +129,7 @@ pub(crate) enum Report {
     Events(Vec<LogLine>),
     Resources(resources::Resources),
     Hints(Vec<u64>),
-    /// Whether the node has a confirmed view of the cut.
+    /// Whether the node has a confirmed view of the cut, or is ready for it.
     Cut(bool),
     Upload(UploadState),
 }
@@ -235,7 +255,10 @@ impl Survey {
             | Question::ConfirmCut { .. }
             | Question::RenewCut { .. }
             | Question::EndCut { .. }
-            | Question::Upload => {
+            | Question::Upload
+            | Question::Snapshot(_)
+            | Question::SnapshotPart(_)
+            | Question::SnapshotReady { .. } => {
                 unreachable!("a cut writes its own reply")
             }
         };

@@ -104,9 +104,9 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminSlow, Session, "[seconds]", "O(N) for N nodes",
             "Returns the slowest recent requests of all nodes, with their waits included.")
         .tips(SURVEY);
-    "dyn.admin|snapshot" 3 () [ADMIN NOSCRIPT] "0.1.0"
-        => served(DynAdminSnapshot, Session, "directory", "O(N) for N files, and for the bytes of the log",
-            "Writes a snapshot of the node to a directory of its machine, while writes go on. Replies when it is complete.")
+    "dyn.admin|snapshot" -3 () [ADMIN NOSCRIPT] "0.1.0"
+        => served(DynAdminSnapshot, Session, "directory [ALL]", "O(N) for N files, and for the bytes of the log",
+            "Writes a snapshot of the node to a directory of its machine, or with ALL those of all members as of one moment.")
         .tips(FIGURES);
     "dyn.admin|status" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminStatus, Session, "", "O(N) for N cores", "Returns how the node, the cluster, and each of its cores stand.")

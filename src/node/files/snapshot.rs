@@ -12,19 +12,23 @@
 //! so that a node started from it assigns dots under another actor.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use annulus_engine::SnapshotReport;
+use annulus_cluster::base::ids::NodeId;
 use annulus_engine::snapshot::manifest_name;
+use annulus_engine::{CutId, SnapshotReport};
 
 use crate::node::Node;
 use crate::node::files::backup_mount::on_mount;
 use crate::node::files::members_file;
 use crate::node::files::{replica_states_file, users_file};
 use crate::node_meta::{self, MetaFile, NodeMeta};
+
+/// The snapshots of `--all` have this file. Its one line is the number of their cut.
+const CUT_FILE_NAME: &str = "cut";
 
 /// How a core's part ended.
 pub type PartResult = Result<SnapshotReport, String>;
@@ -121,7 +125,11 @@ impl Desk {
         let has_nothing = !meta.cluster.has_others && !self.node.has_keyspaces();
         let map = map.or_else(|| has_nothing.then(Default::default));
         let users = users_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
+        let cut = self.node.backups.snapshot_cut.get();
         on_mount(directory, move |directory| {
+            if let Some(cut) = cut {
+                write_cut(directory, cut).map_err(|error| format!("{CUT_FILE_NAME}: {error}"))?;
+            }
             if let Some(map) = map {
                 members_file::write(directory, &map).map_err(|error| error.to_string())?;
             }
@@ -134,6 +142,23 @@ impl Desk {
             node_meta::write_new(directory, &meta).map_err(|error| error.to_string())
         })
     }
+}
+
+/// The name becomes durable with that of `node.meta`.
+fn write_cut(directory: &Path, cut: CutId) -> io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(directory.join(CUT_FILE_NAME))?;
+    writeln!(file, "{cut}")?;
+    file.sync_all()
+}
+
+/// The cut that a snapshot shares with those of the other members, if it has a readable one.
+pub(crate) fn read_cut(directory: &Path) -> Option<CutId> {
+    CutId::new(fs::read_to_string(directory.join(CUT_FILE_NAME)).ok()?.trim().parse().ok()?)
+}
+
+/// The directory of one node's snapshot below that of all.
+pub(crate) fn directory_of(node: NodeId, all: &Path) -> PathBuf {
+    all.join(node.to_string())
 }
 
 /// Creates the directory, or accepts an empty one. Either way only the node's user can read it.

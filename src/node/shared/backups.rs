@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use annulus_engine::Cuts;
 
+use super::snapshot_cut::SnapshotCut;
 use super::uploads::Uploads;
 
 #[derive(Debug)]
 pub(crate) struct Backups {
     /// The cuts that are being read, which the cores' engines follow.
     pub(crate) cuts: Arc<Cuts>,
+    pub(crate) snapshot_cut: SnapshotCut,
     pub(crate) uploads: Uploads,
     /// The start of the newest backup in the store, in Unix milliseconds; 0 while none is known.
     pub(crate) newest_ms: AtomicU64,
@@ -38,6 +40,7 @@ impl Backups {
     pub(crate) fn new(partitions: u32) -> Self {
         Self {
             cuts: Arc::new(Cuts::new(partitions)),
+            snapshot_cut: SnapshotCut::default(),
             uploads: Uploads::default(),
             newest_ms: AtomicU64::new(0),
             failed: AtomicU64::new(0),

@@ -87,7 +87,13 @@ fn replica_at<D: Disk>(core: &Core, engine: &Engine<D>, cut: CutId, partition: u
 }
 
 /// The first object is returned from an offset on.
-async fn read_cut<D: Disk>(io: &ExecutionIo<D>, cut: CutId, partition: u16, hashes: Vec<u128>, mut offset: usize) -> JobResult {
+async fn read_cut<D: Disk>(
+    io: &ExecutionIo<D>,
+    cut: CutId,
+    partition: u16,
+    hashes: Vec<u128>,
+    mut offset: usize,
+) -> JobResult {
     let channels = io.clone();
     // A place on the disk is valid only in the step that has found it.
     let started = io.with(move |execution, core| {

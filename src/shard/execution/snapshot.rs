@@ -7,6 +7,7 @@ mod anchor_lists;
 mod frames;
 pub(super) mod hint_barrier;
 mod intent_barrier;
+mod shared_cut;
 mod verifier;
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{CutId, Disk};
 use annulus_net::resp::Protocol;
 use futures_lite::future::or;
 
@@ -23,6 +24,7 @@ use super::jobs::ExecutionIo;
 use super::request::ReplyTo;
 use super::{Answers, Execution};
 use crate::commands::admin;
+use crate::commands::survey::SnapshotOrder;
 use crate::node::Phase;
 use crate::node::files::snapshot::{self, Done, PartResult, Task};
 use crate::node::telemetry::metrics::Metric;
@@ -56,7 +58,23 @@ impl<D: Disk> Execution<D> {
         assert_eq!(self.jobs.count(JOB), 0, "one snapshot at a time");
         let directory = directory.to_owned();
         let view = Arc::clone(&core.cluster.view);
-        self.jobs.spawn_command(JOB, to, async move |io| take_snapshot(io, &directory, protocol, &view).await);
+        self.jobs.spawn_command(JOB, to, async move |io| take_snapshot(io, &directory, protocol, &view, None).await);
+    }
+
+    /// The same for a snapshot of all members. `take_own` in `routing/snapshots.rs` has checked the arguments.
+    pub(in crate::shard) fn begin_shared_snapshot(
+        &mut self,
+        core: &Core,
+        directory: &[u8],
+        order: SnapshotOrder,
+        to: ReplyTo,
+    ) {
+        assert_eq!(self.jobs.count(JOB), 0, "one snapshot at a time");
+        let directory = snapshot::parse_directory(directory).expect("the node has checked it").to_owned();
+        let protocol = if order.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let view = Arc::clone(&core.cluster.view);
+        self.jobs
+            .spawn_command(JOB, to, async move |io| take_snapshot(io, &directory, protocol, &view, Some(order)).await);
     }
 
     /// Handles the completion of a snapshot task that ran outside the event loop.
@@ -75,9 +93,10 @@ async fn take_snapshot<D: Disk>(
     directory: &Path,
     protocol: Protocol,
     first_view: &ClusterView,
+    shared: Option<SnapshotOrder>,
 ) -> JobResult {
     let mut findings = Findings::default();
-    let cut = take_cut(io, directory, &mut findings).await;
+    let cut = take_cut(io, directory, shared, &mut findings).await;
     // A standalone node begins no transaction until all cores have their cut (rule TX20).
     io.view().node.transaction_gate.end_part();
     let is_verified = matches!(cut, Ok(Cut { is_open: true, .. }));
@@ -86,9 +105,14 @@ async fn take_snapshot<D: Disk>(
         Ok(cut) => cut.end.await,
         Err(error) => Err(error),
     };
+    // The membership map, which is copied last, would delete the keys from before the cut at the restore.
+    let is_flushed = || shared.is_some() && io.view().node.view.get().dead != first_view.dead;
+    let unless_flushed = |result: PartResult| if is_flushed() { Err("a FLUSHALL has run".to_owned()) } else { result };
+    let result = unless_flushed(result);
     let Done::Finished(result) = run_task(io, Task::Finish(directory.to_owned(), result)).await else {
         unreachable!("a task has its own kind of result")
     };
+    let result = unless_flushed(result);
     let has_failed = result.is_err();
     let ended = io.with(move |execution, core| {
         execution.snapshot.clear();
@@ -101,14 +125,19 @@ async fn take_snapshot<D: Disk>(
     view.node.end_snapshot_part();
     let report = result.map_err(|error| snapshot::failure(view.number, directory, &error))?;
     let mut fields = admin::snapshot_fields(view.number, protocol, &report);
-    if is_verified {
+    if is_verified || shared.is_some() {
         findings.unverified.extend(moved_partitions(&view, first_view));
         fields = fields
             .number("unverified_partitions", findings.unverified.len() as u64)
             .number("torn_collections", findings.torn);
     }
+    fields = fields.number("damaged_partitions", damaged);
+    if let Some(order) = shared {
+        fields =
+            fields.text("node", first_view.own).text("cut", order.cut).number("missing_members", order.missing_members);
+    }
     let mut reply = Vec::new();
-    fields.number("damaged_partitions", damaged).write(&mut reply);
+    fields.write(&mut reply);
     Ok(reply)
 }
 
@@ -121,9 +150,18 @@ fn run_task<D: Disk>(io: &ExecutionIo<D>, task: Task) -> Receiver<Done> {
 }
 
 /// Prepares the directory, waits for the writes that the snapshot must not miss, and has the engine take its cut.
-async fn take_cut<D: Disk>(io: &ExecutionIo<D>, directory: &Path, findings: &mut Findings) -> Result<Cut, String> {
+async fn take_cut<D: Disk>(
+    io: &ExecutionIo<D>,
+    directory: &Path,
+    shared: Option<SnapshotOrder>,
+    findings: &mut Findings,
+) -> Result<Cut, String> {
     if let Done::Prepared(Err(error)) = run_task(io, Task::Prepare(directory.to_owned())).await {
         return Err(error);
+    }
+    if let Some(order) = shared {
+        let cut = CutId::new(order.cut).expect("the node has checked it");
+        return shared_cut::take(io, directory, cut).await.map(|end| Cut { end, is_open: false });
     }
     if io.view().cluster.is_standalone() {
         while !io.with(|execution, core| execution.are_local_commits_drained(core)).await {

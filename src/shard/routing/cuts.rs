@@ -117,7 +117,7 @@ async fn take(io: Io, random: u16) -> JobResult {
 }
 
 /// Fails if the node shuts down.
-async fn sleep(io: &Io, time_us: u64) -> Result<(), ErrorReply> {
+pub(super) async fn sleep(io: &Io, time_us: u64) -> Result<(), ErrorReply> {
     io.until(io.view().now_us() + time_us, pending::<()>()).await;
     if io.view().node.phase() == Phase::Draining { Err(no_cut("the node stops")) } else { Ok(()) }
 }
@@ -240,7 +240,7 @@ async fn tell_members(io: Io, message: Question) -> JobResult {
 }
 
 /// This node, and the members that are up and keep views.
-fn reachable_members(core: &CoreView) -> impl Iterator<Item = NodeId> {
+pub(super) fn reachable_members(core: &CoreView) -> impl Iterator<Item = NodeId> {
     let view = &core.cluster.view;
     let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
     let others = others.map(|member| member.node).filter(|node| view.routes.supports_with(*node, Feature::Cuts));
@@ -248,7 +248,7 @@ fn reachable_members(core: &CoreView) -> impl Iterator<Item = NodeId> {
 }
 
 /// A core of a node that shares a partition with this one, and so has a link to it.
-fn linked_core(core: &CoreView, node: NodeId) -> PeerCore {
+pub(super) fn linked_core(core: &CoreView, node: NodeId) -> PeerCore {
     let partition = u16::try_from(core.map.owned(core.number).start).expect("at most 16384 partitions");
     core_at(&core.cluster.view, &core.map, node, partition)
 }
@@ -266,7 +266,7 @@ fn part_for(core: &CoreView, peer: PeerCore, question: Question) -> Part {
 }
 
 /// Asks some cores at once, and returns the reports that come in time.
-async fn ask(io: &Io, cores: impl Iterator<Item = PeerCore>, question: Question) -> Vec<(PeerCore, Report)> {
+pub(super) async fn ask(io: &Io, cores: impl Iterator<Item = PeerCore>, question: Question) -> Vec<(PeerCore, Report)> {
     let core = io.view();
     let replies: Vec<_> = cores.map(|peer| (peer, io.send(part_for(&core, peer, question)))).collect();
     let mut reports = Vec::new();

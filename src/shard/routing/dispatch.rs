@@ -616,6 +616,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Answer::Operate(request) if command == Command::ConfigSet => self.configure_cluster(row, args, request)?,
             Answer::Operate(request) => self.operate(request)?,
             Answer::ChangeUsers(change) => self.change_users(change)?,
+            Answer::Survey if command == Command::DynAdminSnapshot => self.route_all_snapshots(args)?,
             Answer::Survey => self.route_survey(row, args)?,
             Answer::Shutdown => {
                 let client = &self.requester.client;

@@ -192,7 +192,9 @@ fn a_delta_lacks_the_keys_that_a_cache_has_evicted() {
     fill(&mut scene, 0..20);
     scene.base();
     fill(&mut scene, 20..200);
-    let count = |scene: &mut Scene| -> usize { write(&mut scene.fleet, 0, "DBSIZE")[0].trim_matches([':', '|']).parse().unwrap() };
+    let count = |scene: &mut Scene| -> usize {
+        write(&mut scene.fleet, 0, "DBSIZE")[0].trim_matches([':', '|']).parse().unwrap()
+    };
     let before = count(&mut scene);
     let run = scene.delta();
     let after = count(&mut scene);
