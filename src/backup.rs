@@ -1,6 +1,6 @@
 //! Scheduled, incremental backups to a directory or an S3-compatible store.
 //!
-//! One node makes a *run*. Its threads are clients of its own cores, so a run sees what a quorum read sees, and holds
+//! One node leads a *run*. Its threads are clients of its own cores, so a run sees what a quorum read sees, and holds
 //! one copy of each key.
 //!
 //! A run takes a *cut*, and reads all keys as they were at that moment: see `cut`, `cut_reader` and the README of this
@@ -10,10 +10,12 @@
 //! schedule, admin ─▶ run ─▶ partition: list a majority's versions, compare with the last run's index ─▶ layer ─▶ store
 //!                     │        └─▶ read the changed keys; collection: the changed pages of a large one
 //!                     ├─▶ scrub: checks the layers of earlier runs
+//!                     ├─▶ upload: has the other members copy their partitions
 //!                     └─▶ manifest, written last ─▶ retention       contents, salvage: read a run's keys again
+//! schedule ─▶ delta: read only the keys that were written since the last run
 //! ```
 //!
-//! A run compares versions. Uploading files would store every replica, anew after each compaction. "Newer than the last
+//! An ordinary run compares versions. Uploading files would store every replica, anew after each compaction. "Newer than the last
 //! run" would miss late repairs, and deletes whose tombstones are purged.
 //!
 //! [`annulus_backup_format`] has the stored objects and their readers.

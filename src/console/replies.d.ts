@@ -103,6 +103,7 @@ interface BackupRun extends Partial<Numbers<"seconds" | "keys" | "bytes" | "new_
   run: string;
   began: string;
   consistent?: boolean;
+  delta?: boolean;
   error?: string;
 }
 

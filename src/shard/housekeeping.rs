@@ -198,6 +198,8 @@ impl<D: Disk> Shard<D> {
     fn count_backups(&mut self) {
         let node = &self.core.node;
         let counts = &mut self.core.counts;
+        let engine = self.execution.engine();
+        counts.set(Metric::BackupMemoryBytes, (engine.view_bytes() + engine.change_list_bytes()) as u64);
         if self.core.number == 0 && node.config.backup.target.is_some() {
             let uptime_s = self.core.now.unix_ms.saturating_sub(node.started_ms) / 1000;
             counts.set(Metric::BackupAgeSeconds, node.backups.age_s(self.core.now.unix_ms).unwrap_or(uptime_s));

@@ -465,7 +465,7 @@ fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
 
 #[test]
 fn a_backup_of_each_format_is_restored() {
-    for (name, is_consistent) in [("backup-1", false), ("backup-2", false), ("backup-4", true)] {
+    for (name, is_consistent) in [("backup-1", false), ("backup-2", false), ("backup-4", true), ("backup-5", true)] {
         let fixture = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));
         restore_fixture(&fixture);
         let list = Command::new(binary()).args(["admin", "backup", "list", "--backup", &fixture]).output().unwrap();
@@ -478,10 +478,12 @@ fn a_backup_of_each_format_is_restored() {
 fn restore_fixture(fixture: &str) {
     let directory = Directory::new("backup-fixture");
     if std::env::var_os("ANNULUS_BLESS").is_some() && std::fs::create_dir(fixture).is_ok() {
-        let node = start(&directory, "writer", &format!("--backup-to {fixture} --backup-every never"));
+        let node = start(&directory, "writer", &format!("--backup-to {fixture} --backup-every 2s --backup-keep 1d"));
+        let runs = || ask(&mut node.client(), "DYN.ADMIN BACKUP LIST").items().len();
         for write in [write_first_part, write_second_part] {
             write(&mut node.client());
-            back_up(&mut node.client());
+            let before = runs();
+            wait_until("a run that has begun since", || runs() >= before + 2);
         }
     }
     let node = start(&directory, "node", "");

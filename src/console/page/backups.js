@@ -26,6 +26,7 @@ function runTable(runs) {
     text("Began", (row) => row.began),
     { title: "State", kind: "wide", cell: outcome },
     text("Consistent", (row) => (row.error ? "" : row.consistent ? "yes" : "no")),
+    text("Delta", (row) => (row.error ? "" : row.delta ? "yes" : "no")),
     figure("Took", (row) => row.seconds, format.seconds),
     figure("Keys", (row) => row.keys),
     figure("Size", (row) => row.bytes, format.bytes),

@@ -217,3 +217,19 @@ pub fn parse_directory(argument: &[u8]) -> Result<&Path, &'static str> {
         false => Err("ERR the directory is a path on the node's machine, from the root on"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_a_cut_keeps_its_format() {
+        const STORED: &str = include_str!("../../../tests/fixtures/snapshot-cut-1/cut");
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(read_cut(directory.path()), None);
+        let cut = CutId::new(117_910_388_736_012_345).unwrap();
+        write_cut(directory.path(), cut).unwrap();
+        assert_eq!(fs::read_to_string(directory.path().join(CUT_FILE_NAME)).unwrap(), STORED);
+        assert_eq!(read_cut(directory.path()), Some(cut));
+    }
+}

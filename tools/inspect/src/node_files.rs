@@ -164,6 +164,7 @@ fn describe(
 
 fn purpose_of(name: &str) -> &'static str {
     match name {
+        "cut" => "the cut that all members' snapshots share",
         LOCK_FILE => "lock against a second process",
         "found-damage" => "list of the damage that keeps the node from starting",
         "accepted-damage" => "list of the damage that the node starts with",

@@ -49,6 +49,14 @@ fn the_list_has_the_time_of_a_cut() {
 }
 
 #[test]
+fn a_delta_is_listed_with_its_base_and_is_read_like_any_run() {
+    let run = |arguments: &[&str]| inspect_in(&fixture("backup-5"), arguments).expect(0).json();
+    let runs = run(&["ls", "--json", "."])["runs"].as_array().unwrap().clone();
+    assert_eq!(runs.last().unwrap()["base"], runs[0]["run"]);
+    assert_eq!(run(&["verify", "--json", "."])["keys"], 8);
+}
+
+#[test]
 fn each_damaged_or_missing_object_is_named() {
     let objects = contents(&fixture("backup-3"));
     for (damaged, _) in &objects {
