@@ -123,10 +123,10 @@ impl<'a> CutReader<'a> {
         (0..wanted.len()).map(merge).collect()
     }
 
-    /// The value that a key had; `None` if it had none, or if that has expired.
+    /// The value that a key had; `None` if it had none.
     pub(super) fn open(self, cluster: &mut dyn Client, key: &MergedKey) -> Result<Option<StoredKey<'a>>, BackupError> {
         let resolved = self.resolve(cluster, key)?;
-        self.decode(&key.name, &resolved, cluster.now_ms())
+        self.decode(&key.name, &resolved, self.cut.unix_ms())
     }
 
     /// The object that a command would get: without an intent, and without the values that were removed or have lost.
@@ -146,7 +146,7 @@ impl<'a> CutReader<'a> {
         Ok(object.into_owned())
     }
 
-    /// The value of a resolved object, unless it has expired by now.
+    /// The value of a resolved object, unless it had expired by a time.
     fn decode(self, name: &[u8], object: &[u8], now_ms: u64) -> Result<Option<StoredKey<'a>>, BackupError> {
         let object = ReadObject::new(object, now_ms);
         let folded = Folded::of(&object, now_ms);

@@ -84,7 +84,7 @@ pub(super) struct PartitionCopy<'a> {
 /// The layers on which the next one is built. Once the others outweigh the base, there is a new base.
 fn layers_to_keep(last: &PartitionBackup) -> usize {
     match last.layers.split_first() {
-        Some(((_, base), others)) if others.iter().map(|(_, bytes)| bytes).sum::<u64>() > *base => 0,
+        Some(((_, base), others)) if others.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum)) > *base => 0,
         _ if last.layers.len() >= LAYERS_MAX => 1,
         _ => last.layers.len(),
     }

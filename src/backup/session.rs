@@ -55,6 +55,7 @@ impl<'a> Session<'a> {
 
     fn exchange(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
         run::check_time(self.run.began_ms, unix_ms())?;
+        self.node.backups.uploads.note_step();
         if self.node.phase() != Phase::Ready {
             return Err(BackupError::Refused("the node stops".to_owned()));
         }

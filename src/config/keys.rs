@@ -92,10 +92,18 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key("backup", "backup-to", "a directory or `s3://BUCKET/PATH` for [backups](backup.md); the same on every node")
         .by_default("none"),
-    key("backup", "backup-every", "the time between two runs, or `never`"),
+    key(
+        "backup",
+        "backup-every",
+        "the time between two runs, or `never`; below an hour, most runs are [deltas](backup.md#runs-every-minute)",
+    ),
     key("backup", "backup-at", "a time of day for runs, in UTC; with it, `backup-every` is a day by default"),
     key("backup", "backup-keep", "how far back a restore can go; at least a day"),
-    key("backup", "backup-rate", "bytes that a run reads in a second; a key counts as at least 1 KiB"),
+    key(
+        "backup",
+        "backup-rate",
+        "bytes that a run reads in a second, on all members together; a key counts as at least 1 KiB",
+    ),
     key("backup", "backup-endpoint", "the URL of an S3-compatible store").by_default("Amazon S3"),
     key("backup", "backup-region", "the bucket's region"),
     key("backup", "backup-credentials-file", "the store's keys, as in `~/.aws/credentials`")

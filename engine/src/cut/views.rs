@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use annulus_object::Database;
+use annulus_object::{Clock, Database};
 
 use super::changes::Changes;
 use super::shared::Kept;
@@ -169,7 +169,13 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// The same before a record from another node's batch replaces a key, of which no write is pending.
+    /// The eviction horizon that the reader of a view has to apply. A store that was never in a cluster saves its evicted
+    /// keys instead.
+    pub fn eviction_horizon_of_views(&self, partition: u16) -> Clock {
+        if self.config.is_alone { Clock::ZERO } else { self.eviction_horizon(partition) }
+    }
+
+    /// As [`Engine::save_before_write`], before a record from another node's batch replaces a key, of which no write is pending.
     #[inline]
     pub(crate) fn save_before_transfer(&mut self, partition: u16, hash: IndexHash) {
         if !self.views.cuts.is_idle() {

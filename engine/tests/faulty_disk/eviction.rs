@@ -1,7 +1,9 @@
 //! A cache: the order of eviction, the memory limit, and the rules of the eviction horizon.
 
+use std::sync::Arc;
+
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
-use annulus_engine::{Config, Durability, Engine, Limits, Merge, Refusal, object_record};
+use annulus_engine::{Config, Cuts, Durability, Engine, Limits, Merge, Refusal, object_record};
 use annulus_object::keyspace::Keyspaces;
 use annulus_object::mutation::{Mutation, switch};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, encode_object};
@@ -198,4 +200,20 @@ fn a_cache_leaves_room_for_the_copies_of_a_large_value_until_it_evicts_that() {
     put(&mut store, "large", MIB, 0).unwrap();
     assert!(store.memory_bytes() / MIB <= 22 && fill(&mut store, "b", 200) <= 22);
     assert!((28..=30).contains(&fill(&mut store, "c", 700)) && stored(&store, "large").is_empty());
+}
+
+#[test]
+fn a_store_that_is_alone_lists_an_evicted_key_as_changed() {
+    let mut store = open(Durability::Memory, true);
+    let cuts = Arc::new(Cuts::new(PARTITIONS.into()));
+    store.follow_cuts(Arc::clone(&cuts));
+    merge(&mut store, "evicted", None, &[value(1)]);
+    let cut = cuts.next_id(0, 0);
+    assert!(cuts.confirm(cut, 0));
+    cuts.keep_changes(cut, 1);
+    let partition = partition_of(b"evicted");
+    store.raise_eviction_horizon(partition, clock(1));
+    let mut changed = 0;
+    assert_eq!(store.scan_changes(cut, partition, 0, 10, |_| changed += 1), Ok(None));
+    assert_eq!((changed, store.keys(), store.eviction_horizon_of_views(partition)), (1, 0, Clock::ZERO));
 }

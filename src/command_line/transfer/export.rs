@@ -10,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use annulus_rdb::{Family, Value, Writer};
 use serde_json::json;
@@ -22,6 +22,8 @@ use cut::Outcome;
 
 /// An export that has lost so many cuts fails.
 const CUTS_MAX: usize = 3;
+/// The cause of a lost cut may pass in this time.
+const CUT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The flags of `annulus export`.
 #[derive(Debug, clap::Args)]
@@ -174,6 +176,7 @@ impl Export {
                 Outcome::Lost(why) => eprintln!("annulus: the export has lost its cut, and begins again: {why}"),
             }
             lost_cuts += 1;
+            std::thread::sleep(CUT_PAUSE);
             drop(output);
             output = self.begin(connection, file)?;
         };

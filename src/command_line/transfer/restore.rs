@@ -187,7 +187,8 @@ impl BackupFlags {
 }
 
 /// Leaves out the newest runs that began before a time, but whose keys are of a later moment. A wrong FLUSHALL during a run
-/// makes such a one. The time at which a run began, as `backup list` shows it, still chooses that run.
+/// makes such a one. The time at which a run began, as `backup list` shows it, still chooses a run that has
+/// taken its cut within a second.
 fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_s: u64) -> Result<(), TransferError> {
     while let Some(at) = runs.iter().rposition(|run| run.began_ms / 1000 <= unix_s) {
         let cut_ms = match catalog.summary(runs[at]) {
@@ -195,7 +196,10 @@ fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_
             Err(BackupError::Damaged(..)) => None,
             summary => summary?.cut_ms,
         };
-        if runs[at].began_ms / 1000 == unix_s || cut_ms.is_none_or(|cut_ms| cut_ms / 1000 <= unix_s) {
+        let began_ms = runs[at].began_ms;
+        let is_of_that_time =
+            |cut_ms| cut_ms / 1000 <= unix_s || (began_ms / 1000 == unix_s && cut_ms <= began_ms + 1000);
+        if cut_ms.is_none_or(is_of_that_time) {
             break;
         }
         if at == 0 {
@@ -203,7 +207,7 @@ fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_
                 format!("the oldest run {} has the keys of a later moment: name it with --at to restore it", runs[at]);
             return Err(TransferError::Failed(text));
         }
-        runs.remove(at);
+        eprintln!("annulus: the run {} is passed over, because it has the keys of a later moment", runs.remove(at));
     }
     Ok(())
 }
@@ -212,7 +216,10 @@ fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_
 /// if an older one has ten times as many.
 fn require_unambiguous(catalog: &Catalog<'_>, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
     const RUNS_MAX: usize = 200;
-    for run in runs.iter().rev().filter(|run| **run < newest.run).take(RUNS_MAX) {
+    // Of each chain of deltas, only the last one is checked.
+    let is_inside_chain = |pair: &&[RunId]| pair.iter().all(|run| catalog.is_delta(*run));
+    let checked = runs.windows(2).rev().filter(|pair| !is_inside_chain(pair)).map(|pair| &pair[0]);
+    for run in checked.filter(|run| **run < newest.run).take(RUNS_MAX) {
         let keys = match catalog.summary(*run) {
             Err(BackupError::Damaged(..)) if newest.keys() > 0 => continue,
             Err(error @ BackupError::Damaged(..)) => {

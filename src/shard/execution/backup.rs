@@ -10,7 +10,6 @@ use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{CutId, Disk, Engine, KeyAtCut, ScanEntry, ViewLost};
 use annulus_net::resp::writer;
-use annulus_object::Clock;
 use annulus_object::value::transaction::CommitRecord;
 use annulus_object::value::tree::InternalName;
 
@@ -81,8 +80,7 @@ fn replica_at<D: Disk>(core: &Core, engine: &Engine<D>, cut: CutId, partition: u
         routes: view.routes.standing(partition).mark,
         replicas: if is_standalone { 1 } else { view.routes.owners(partition).len() },
         flushed_to: view.dead,
-        // The view of a standalone node has saved the evicted keys.
-        evicted_to: if is_standalone { Clock::ZERO } else { engine.eviction_horizon(partition) },
+        evicted_to: engine.eviction_horizon_of_views(partition),
     })
 }
 

@@ -4,6 +4,7 @@ mod cluster_cuts;
 mod cuts;
 mod deltas;
 mod faults;
+mod intents;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -180,8 +180,9 @@ fn no_delta_is_made_when_a_change_may_be_unlisted() {
     assert!(refusal(3, &lose_second_replica).contains("has no view"));
 }
 
+/// The store of this node is that of a member, although it is the only one. So it does not list its evictions.
 #[test]
-fn a_delta_lacks_the_keys_that_a_cache_has_evicted() {
+fn no_delta_is_made_after_a_member_has_evicted_keys() {
     let mut scene = Scene::configured(1, |config| {
         config.maxmemory_policy = MaxmemoryPolicy::AllkeysLru;
         config.memory_limit_bytes = 4 << 20;
@@ -192,15 +193,7 @@ fn a_delta_lacks_the_keys_that_a_cache_has_evicted() {
     fill(&mut scene, 0..20);
     scene.base();
     fill(&mut scene, 20..200);
-    let count = |scene: &mut Scene| -> usize {
-        write(&mut scene.fleet, 0, "DBSIZE")[0].trim_matches([':', '|']).parse().unwrap()
-    };
-    let before = count(&mut scene);
-    let run = scene.delta();
-    let after = count(&mut scene);
-    let keys = scene.keys(run);
-    assert!((after..=before).contains(&keys.len()) && before < 180, "{after} <= {} <= {before}", keys.len());
-    assert!(!keys.contains_key(&(0, "0".to_owned())));
+    assert_eq!(scene.run(true), Err(BackupError::Refused("keys were evicted".to_owned())));
 }
 
 #[test]

@@ -36,7 +36,6 @@ pub const AIMED: &[(&str, &str)] = &[
     ("cut-aborts-intents", "backups"),
     ("cut-commits-intents", "backups"),
     ("lost-cut-counts", "backups"),
-    ("intent-is-not-read-again", "backups"),
     ("delta-lists-one-replica", "backups"),
     ("lost-changes-count", "backups"),
 ];
