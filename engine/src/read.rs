@@ -324,7 +324,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Starts a disk read, which completes with [`Event::Read`]. Returns `false` if too many reads are in flight: retry
-    /// later. If the plan's file is gone and no view of a cut has kept it, the key's current record is read instead.
+    /// later. If the plan's file is gone and no view of a cut has saved that record, the key's current record is read instead.
     pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {
         if self.reads.len() >= self.config.limits.reads_max {
             return false;

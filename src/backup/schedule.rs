@@ -1,7 +1,8 @@
 //! Starts runs: at each multiple of `backup-every` after `backup-at`, on the reachable member with the lowest id.
 //!
 //! No election is needed. Two runs at once, as during a network partition, write different objects, and both are valid.
-//! A scheduled run is a delta where it can be, and a run on request never is. The store tells a member that takes over whether a run is due, and every member the age of the newest backup.
+//! A scheduled run is a delta where it can be, and a run on request never is.
+//! The store tells a member that takes over whether a run is due, and every member the age of the newest backup.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

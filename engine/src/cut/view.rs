@@ -212,9 +212,15 @@ impl<F> CutView<F> {
         self.partitions.get(&partition).into_iter().flat_map(move |saved| saved.keys.range(first..))
     }
 
-    /// The file of a saved record, and its length.
+    /// The file of a saved record, and its length. Another record of that file may lie beyond this length.
     pub(super) fn kept_file(&self, plan: &ReadPlan) -> Option<&(F, u64)> {
-        Some(&self.partitions.get(&plan.partition)?.files.get(&plan.file_and_use())?.file)
+        let partition = self.partitions.get(&plan.partition)?;
+        match partition.keys.get(&plan.hash)? {
+            Some(KeyAtCut { record: ScanEntry::OnDisk(saved), .. }) if saved.is_same(plan) => {
+                Some(&partition.files[&plan.file_and_use()].file)
+            }
+            _ => None,
+        }
     }
 
     /// The places of the saved records in some files.

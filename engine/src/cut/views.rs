@@ -107,7 +107,7 @@ impl<F> Views<F> {
 
     /// The file of a saved record, and its length.
     pub(crate) fn kept_file(&self, plan: &ReadPlan) -> Option<&(F, u64)> {
-        self.list.iter().filter_map(|view| view.kept_file(plan)).max_by_key(|(_, bytes)| *bytes)
+        self.list.iter().find_map(|view| view.kept_file(plan))
     }
 
     /// Whether this use of a log segment has saved records.

@@ -74,6 +74,11 @@ impl ReadPlan {
         (self.file, self.file_use)
     }
 
+    /// Whether both name the same record.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        (self.file_and_use(), self.offset) == (other.file_and_use(), other.offset)
+    }
+
     /// The size of its record, or a little more.
     pub(crate) fn record_bytes(&self) -> usize {
         self.bytes

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_engine::disk::memory::MemoryDisk;
-use annulus_engine::{CutId, Cuts, Durability, ScanEntry, ViewLost};
+use annulus_engine::{CutId, Cuts, Durability, ReadError, ScanEntry, ViewLost};
 use annulus_object::mutation::Bug;
 use annulus_object::{Clock, ObjectView};
 
@@ -298,4 +298,34 @@ fn a_view_lacks_the_keys_that_a_later_transfer_has_brought() {
         }
         assert!(to.node.cores[0].keys() > 0);
     }
+}
+
+/// A read may wait with its plan while the file grows and is then removed. The view knows only the earlier length.
+#[test]
+fn a_late_read_of_a_record_that_no_view_has_saved_gets_the_current_one() {
+    let mut late_reads = 0;
+    for seed in 0..SEEDS / 4 {
+        let mut run = Run::new(seed, Durability::Sync);
+        run.write(200);
+        run.take_cut();
+        let mut plans = Vec::new();
+        for _ in 0..30 {
+            run.write(10);
+            for key in run.node.known_keys() {
+                let hash = run.node.cores[0].key(&key, partition_of(&key)).hash;
+                if let Some(ScanEntry::OnDisk(plan)) = run.node.cores[0].entries_of(partition_of(&key), &[hash]).pop() {
+                    plans.push((key, plan));
+                }
+            }
+        }
+        for (key, plan) in plans {
+            assert!(run.node.cores[0].start_read(&plan, u64::MAX));
+            match run.node.finish_read(u64::MAX) {
+                Ok(record) => assert_eq!(record.key(), key, "seed {seed}"),
+                Err(error) => assert!(matches!(error, ReadError::Gone), "seed {seed}: {error}"),
+            }
+            late_reads += 1;
+        }
+    }
+    assert!(late_reads > 100, "{late_reads}");
 }
