@@ -186,7 +186,8 @@ impl Cut {
     }
 
     fn tell(&self, cluster: &mut dyn Client, verb: &[u8], count: u64) {
-        let (id, count) = (self.taken.id.to_string(), count.to_string());
+        let id = self.taken.id.to_string();
+        let count = count.to_string();
         // A member that hears nothing keeps its view for a minute.
         let _ = cluster.ask(&Pipeline::of(&[b"DYN.BACKUP", b"CUT", id.as_bytes(), verb, count.as_bytes()]));
     }
@@ -235,7 +236,9 @@ impl Cut {
         argument: &[u8],
     ) -> Result<Vec<u8>, Unanswered> {
         self.maybe_renew(cluster);
-        let (number, partition, id) = (node.raw().to_string(), partition.to_string(), self.taken.id.to_string());
+        let number = node.raw().to_string();
+        let partition = partition.to_string();
+        let id = self.taken.id.to_string();
         let command = [b"DYN.BACKUP", subcommand, number.as_bytes(), partition.as_bytes(), argument, id.as_bytes()];
         match cluster.ask(&Pipeline::of(&command)).map_err(Unanswered::Failed)?.remove(0) {
             Reply::Error(ref why) if let Some(why) = why.strip_prefix(NO_CUT) => {

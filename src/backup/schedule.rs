@@ -179,7 +179,9 @@ fn run_scheduled(node: &Node, target: &Target, chain: &mut Option<Chain>) -> Res
             }
         }
         let (summary, new_chain) = run_ordinary(node, store, RunMode::Incremental, changes_for)?;
-        *chain = new_chain.filter(|_| every.is_some());
+        if every.is_some() {
+            *chain = new_chain;
+        }
         Ok(summary)
     })
 }
@@ -220,7 +222,8 @@ fn run_alone(
         let summary = result?;
         let RunSummary { run, keys, .. } = summary;
         note_newest(node, run);
-        let (consistent, delta) = (summary.cut_ms.is_some(), summary.base.is_some());
+        let consistent = summary.cut_ms.is_some();
+        let delta = summary.base.is_some();
         tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), consistent, delta, "a backup is complete");
         Ok(summary)
     });

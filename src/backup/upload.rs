@@ -98,7 +98,8 @@ fn await_result(
     partition: u16,
     task: &[u8],
 ) -> Result<(PartitionBackup, Source), String> {
-    let (node, partition) = (member.raw().to_string(), partition.to_string());
+    let node = member.raw().to_string();
+    let partition = partition.to_string();
     let command = Pipeline::of(&[b"DYN.BACKUP", b"UPLOAD", node.as_bytes(), partition.as_bytes(), task]);
     let unexpected = || "its reply has an unexpected form".to_owned();
     let mut pause = POLL_MIN;

@@ -26,7 +26,9 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 pub(in crate::backup) fn start(node: &Arc<Node>, target: &Target) {
     let pacer = Arc::new(Pacer::new(Instant::now()));
     for _ in 0..WORKERS {
-        let (of_thread, target, pacer) = (Arc::clone(node), target.clone(), Arc::clone(&pacer));
+        let of_thread = Arc::clone(node);
+        let target = target.clone();
+        let pacer = Arc::clone(&pacer);
         match std::thread::Builder::new().name("backup".into()).spawn(move || work(&of_thread, &target, &pacer)) {
             Ok(_) => node.backups.uploads.open(),
             Err(error) => tracing::error!(%error, "a thread for the uploads of backups cannot be started"),

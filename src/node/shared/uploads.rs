@@ -50,7 +50,7 @@ impl Uploads {
         self.tasks.lock().expect("a panic ends the process")
     }
 
-    /// From now on somebody takes the tasks.
+    /// Accepts tasks from now on. Call it once an upload thread runs.
     pub(crate) fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }

@@ -66,7 +66,8 @@ impl<D: Disk> Dispatch<'_, D> {
             return Err("ERR the node is no other member, or the task is too long".into());
         }
         let peer = core_at(view, &self.core.map, node, partition);
-        let (io, task) = (self.core.jobs.io(), args[4].to_vec());
+        let io = self.core.jobs.io();
+        let task = args[4].to_vec();
         self.spawn("upload", async move {
             let part = part_with(&io.view(), peer, Question::Upload, &task);
             Ok(io.send(part).await.to_vec())

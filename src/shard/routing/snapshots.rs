@@ -156,7 +156,10 @@ pub(in crate::shard) async fn take_own(io: Io, order: SnapshotOrder, all_directo
     let core = io.view();
     let own = core.cluster.view.own;
     let directory = directory_of(own, parse_directory(&all_directory)?);
-    let cut = CutId::new(order.cut).filter(|_| !core.cluster.is_standalone()).ok_or("ERR the cut is malformed")?;
+    if core.cluster.is_standalone() {
+        return Err("ERR this node is no member of a cluster".into());
+    }
+    let cut = CutId::new(order.cut).ok_or("ERR the cut is malformed")?;
     snapshot::begin(&core.node, order.may_be_anywhere)?;
     core.node.backups.snapshot_cut.set(Some(cut));
     let part_of = |number| {

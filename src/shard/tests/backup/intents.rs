@@ -86,7 +86,8 @@ fn later_run_is_whole(is_delta: bool) -> bool {
         fleet.silent.insert(2);
         let mut backups = Backups::new();
         let (_, chain) = run_at(&mut fleet, &first, &mut backups, None);
-        let (later, _) = run_at(&mut fleet, &second, &mut backups, chain.filter(|_| is_delta));
+        let chain = if is_delta { chain } else { None };
+        let (later, _) = run_at(&mut fleet, &second, &mut backups, chain);
         let (expected, _) = run_at(&mut fleet, &second, &mut Backups::new(), None);
         later == expected
     })

@@ -178,7 +178,13 @@ impl World {
         }
         self.tell(|| format!("FAULT the links from n{leader} to {late:?} are clogged at the cut"));
         let kinds = self.shape.kinds.iter().filter(|kind| matches!(kind, Kind::Reset | Kind::Crash));
-        for kind in kinds.copied().filter(|_| random.one_in(3)).collect::<Vec<_>>() {
+        let mut chosen = Vec::new();
+        for kind in kinds {
+            if random.one_in(3) {
+                chosen.push(*kind);
+            }
+        }
+        for kind in chosen {
             self.after(random.waiting(10 * MILLISECOND), super::Event::Fault(kind));
         }
     }
