@@ -42,6 +42,7 @@ pub mod remote;
 pub mod rounds;
 mod scan;
 pub(in crate::shard) mod script_listing;
+mod session_commands;
 mod shedding;
 pub(in crate::shard) mod signal;
 pub(super) mod snapshots;
