@@ -19,9 +19,9 @@ use super::cluster::Client;
 use super::cut::Cut;
 use super::cut_reader::{CutReader, StoredKey};
 use super::layer::{EntryId, Index, LayerWriter, UNCERTAIN};
-use super::manifest::{Checkpoint, ClusterFacts, Manifest, RunId, StoredRun};
+use super::manifest::{Checkpoint, ClusterFacts, Manifest, RunId};
 use super::partition::BATCH_KEYS;
-use super::run::{self, ReadCut};
+use super::run::{self, CompleteRun, Consistency, ReadCut};
 use super::store::Store;
 use crate::bugs;
 
@@ -51,10 +51,11 @@ enum Written {
 
 impl Chain {
     /// A chain without deltas; `None` if the run is not consistent.
-    pub(crate) fn begin(base: &StoredRun, read: ReadCut) -> Option<Self> {
+    pub(crate) fn begin(run: CompleteRun) -> Option<Self> {
+        let CompleteRun { stored: base, consistency: Consistency::OneCut(read) } = run else { return None };
         base.cut_ms()?;
         let leaves = read.sources.iter().map(|_| None).collect();
-        Some(Self { base: base.manifest().clone(), last: RunSummary::of(base), deltas: 0, read, leaves })
+        Some(Self { base: base.manifest().clone(), last: RunSummary::of(&base), deltas: 0, read, leaves })
     }
 
     pub(crate) fn last(&self) -> &RunSummary {

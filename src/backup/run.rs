@@ -32,8 +32,11 @@ use crate::bugs;
 use crate::config::backup::RUN_TIME_MAX;
 
 const CHECKPOINT_EVERY_MS: u64 = 10_000;
+/// The pause after each lost cut. A member may have no room for a view, because it has missed the end of other cuts. It
+/// gives those up after five seconds, so the last pause is that long.
+pub(crate) const LOST_CUT_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
 /// A run that has lost so many cuts is stored as not consistent.
-const PASSES_MAX: usize = 3;
+const PASSES_MAX: usize = LOST_CUT_PAUSES.len() + 1;
 /// A pass names so many layers for a partition: one for each attempt of the leader, and the last for a member.
 const LAYERS_PER_PASS: usize = ATTEMPTS_MAX + 1;
 
@@ -141,7 +144,7 @@ impl Pass {
 
 /// A cut of which a run has read every partition.
 #[derive(Debug, Clone)]
-pub(crate) struct ReadCut {
+pub(super) struct ReadCut {
     pub(super) id: CutId,
     unix_ms: u64,
     /// The marker of the last FLUSHALL before it.
@@ -152,12 +155,18 @@ pub(crate) struct ReadCut {
 
 /// Whether all keys of a run are of one moment.
 #[derive(Debug, Clone)]
-pub(crate) enum Consistency {
+pub(super) enum Consistency {
     OneCut(ReadCut),
     /// They are not, because the cluster has not finished its upgrade to a version that takes cuts.
     KeyByKey,
     /// They are not, for this cause.
     CutsLost(String),
+}
+
+/// A run whose manifest is stored.
+pub(crate) struct CompleteRun {
+    pub(crate) stored: StoredRun,
+    pub(super) consistency: Consistency,
 }
 
 struct Progress {
@@ -255,9 +264,22 @@ impl<'a> Run<'a> {
         self.progress.lock().expect("a panic ends the process")
     }
 
-    /// Makes passes until one keeps its cut. `work` calls [`Run::work`], on any number of threads. Afterwards the members
-    /// list the keys that change for some time, so that the next run may be a delta.
-    pub(crate) fn copy_all(
+    /// Copies all partitions, and stores the manifest. `work` calls [`Run::work`], on any number of threads. Afterwards the
+    /// members list the keys that change for some time, so that the next run may be a delta.
+    pub(crate) fn complete(
+        self,
+        cluster: &mut dyn Cluster,
+        changes_for: Duration,
+        mut work: impl FnMut(&Self, &Pass, &mut dyn Cluster) -> Result<(), BackupError>,
+    ) -> Result<CompleteRun, BackupError> {
+        let worked = self.copy_all(cluster, changes_for, |pass, cluster| work(&self, pass, cluster));
+        // A simulated clock may lag behind the run's id.
+        let now_ms = cluster.now_ms().max(self.id.began_ms);
+        self.finish(worked, now_ms)
+    }
+
+    /// Makes passes until one keeps its cut.
+    fn copy_all(
         &self,
         cluster: &mut dyn Cluster,
         changes_for: Duration,
@@ -272,7 +294,7 @@ impl<'a> Run<'a> {
             number += 1;
             match (pass.loss.get(), &pass.cut) {
                 (Some(_), Some(cut)) if bugs::LOST_CUT_COUNTS.is_on() => return Ok(pass.as_read(cut)),
-                (Some(_), _) if number < PASSES_MAX => {}
+                (Some(_), _) if number < PASSES_MAX => cluster.pause(LOST_CUT_PAUSES[number - 1]),
                 (Some(why), _) => return Ok(Consistency::CutsLost(why.clone())),
                 (None, Some(cut)) => return Ok(pass.as_read(cut)),
                 (None, None) => return Ok(Consistency::KeyByKey),
@@ -366,11 +388,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes the manifest, or a checkpoint if a worker has failed. It deletes the objects of failed attempts.
-    pub(crate) fn finish(
-        self,
-        worked: Result<Consistency, BackupError>,
-        now_ms: u64,
-    ) -> Result<StoredRun, BackupError> {
+    fn finish(self, worked: Result<Consistency, BackupError>, now_ms: u64) -> Result<CompleteRun, BackupError> {
         let mut progress = self.progress();
         let mut has_leftovers = true;
         let stored = StoredLayers::list(self.store).inspect(|stored| {
@@ -382,7 +400,7 @@ impl<'a> Run<'a> {
             has_leftovers = deleted.is_err() || self.has_late_uploads.load(Ordering::Relaxed);
             warn_of_leftovers(deleted);
         });
-        let result = worked.and_then(|consistency| self.commit(&progress, &stored?, &consistency, now_ms));
+        let result = worked.and_then(|consistency| self.commit(&progress, &stored?, consistency, now_ms));
         match result {
             Err(_) if progress.done > 0 => _ = progress.save(self.store, now_ms),
             Err(_) if progress.has_saved || has_leftovers => {}
@@ -399,21 +417,22 @@ impl<'a> Run<'a> {
         &self,
         progress: &Progress,
         stored: &StoredLayers,
-        consistency: &Consistency,
+        consistency: Consistency,
         now_ms: u64,
-    ) -> Result<StoredRun, BackupError> {
+    ) -> Result<CompleteRun, BackupError> {
         assert_eq!(progress.done, progress.manifest.partitions.len(), "a backup has every partition");
         check_time(self.id.began_ms, now_ms)?;
         let manifest = Manifest { ended_ms: now_ms, scrub_next: self.scrub.next, ..progress.manifest.clone() };
         // An object may have gone since the run began.
         manifest.layers().try_for_each(|(layer, bytes)| stored.check(self.store, layer, bytes))?;
-        let cut_ms = match consistency {
+        let cut_ms = match &consistency {
             // A key that the run could not read is of an earlier moment.
             Consistency::OneCut(cut) if manifest.unreadable_keys() == 0 => Some(cut.unix_ms),
             _ => None,
         };
         let run = StoredRun::new(manifest, cut_ms);
-        run.write(self.store).map(|()| run)
+        run.write(self.store)?;
+        Ok(CompleteRun { stored: run, consistency })
     }
 }
 

@@ -17,8 +17,8 @@ use annulus_object::keyspace::Keyspace;
 use super::catalog::{Catalog, RunSummary};
 use super::cluster::Client;
 use super::delta::{CHAIN_TIME_MAX, Chain};
-use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId, StoredRun};
-use super::run::{Consistency, Pass, Run, RunMode};
+use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId};
+use super::run::{CompleteRun, Consistency, Pass, Run, RunMode};
 use super::session::{Pacer, Session, WORKERS, lower_priority};
 use super::store::{LONG_RETRY, SHORT_RETRY, Store};
 use super::{BackupError, retention, target, unix_ms, upload};
@@ -140,14 +140,16 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
         policy: keyspaces::words_of(policy, cut_off_after),
     };
     let (view, users) = (node.view.get(), node.users.table());
-    let deleted =
-        users.deleted().filter(|_| node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in));
+    let mut deleted_users = Vec::new();
+    if node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in) {
+        deleted_users.extend(users.deleted().filter_map(|name| String::from_utf8(name.to_vec()).ok()));
+    }
     let functions = &node.users.get().functions;
     ClusterFacts {
         id: cluster_id(node),
         keyspaces: view.routes.keyspaces().entries().map(keyspace).collect(),
         users: acl::users_file(&users),
-        deleted_users: deleted.filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect(),
+        deleted_users,
         members: view.members.iter().map(|member| member.node.raw()).collect(),
         libraries: if functions.libraries.is_empty() { Vec::new() } else { functions.dump() },
         name: node.config.cluster.as_ref().map(|cluster| cluster.name.clone()),
@@ -193,18 +195,14 @@ fn run_ordinary(
     mode: RunMode,
     changes_for: Duration,
 ) -> Result<(RunSummary, Option<Chain>), BackupError> {
-    let (stored, consistency) = back_up(node, store, mode, changes_for)?;
-    let run = stored.manifest().run;
-    note_newest(node, run);
-    stored.manifest().require_complete()?;
-    let chain = match consistency {
-        Consistency::OneCut(read) => Chain::begin(&stored, read),
-        Consistency::KeyByKey => None,
-        Consistency::CutsLost(why) => {
-            return Err(BackupError::Refused(format!("the run {run} is stored, but is not consistent: {why}")));
-        }
-    };
-    Ok((RunSummary::of(&stored), chain))
+    let complete = back_up(node, store, mode, changes_for)?;
+    let manifest = complete.stored.manifest();
+    note_newest(node, manifest.run);
+    manifest.require_complete()?;
+    if let Consistency::CutsLost(why) = &complete.consistency {
+        return Err(BackupError::Refused(format!("the run {} is stored, but is not consistent: {why}", manifest.run)));
+    }
+    Ok((RunSummary::of(&complete.stored), Chain::begin(complete)))
 }
 
 /// Makes a run after one that this node has in progress, and reports its result in the log and the status.
@@ -295,24 +293,18 @@ fn begin(node: &Node, store: &Store, mode: RunMode) -> Result<RunId, BackupError
     Ok(id)
 }
 
-fn back_up(
-    node: &Node,
-    store: &Store,
-    mode: RunMode,
-    changes_for: Duration,
-) -> Result<(StoredRun, Consistency), BackupError> {
+fn back_up(node: &Node, store: &Store, mode: RunMode, changes_for: Duration) -> Result<CompleteRun, BackupError> {
     let id = begin(node, store, mode)?;
     let pacer = Pacer::new(Instant::now());
     let mut session = Session::new(node, id, &pacer);
     read_users_of_majority(&mut session)?;
     let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     run.check_origin(&mut session, member_since_ms(node))?;
-    let worked = run.copy_all(&mut session, changes_for, |pass, session| {
+    let result = run.complete(&mut session, changes_for, |run, pass, session| {
         session.disconnect();
         run.set_facts(facts_of(node));
-        run_workers(&run, pass, || Session::new(node, id, &pacer))
+        run_workers(run, pass, || Session::new(node, id, &pacer))
     });
-    let result = run.finish(worked.clone(), unix_ms()).and_then(|stored| Ok((stored, worked?)));
     // A store that has refused the run may be full.
     if matches!(result, Ok(_) | Err(BackupError::Store(_))) {
         retention::apply(node, store, unix_ms());

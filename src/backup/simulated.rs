@@ -11,7 +11,7 @@ use super::cluster::{self, Client, Cluster};
 use super::contents::{self, BackedUpKey};
 use super::delta::Chain;
 use super::manifest::RunId;
-use super::run::{Consistency, Run, RunMode};
+use super::run::{Run, RunMode};
 use super::store::Store;
 use super::{BackupError, schedule, scratch, upload};
 use crate::client::{Pipeline, Reply};
@@ -111,12 +111,7 @@ impl SimulatedBackups {
     fn run_ordinary(&self, session: &mut Session<'_>, id: RunId) -> Result<Option<Chain>, BackupError> {
         let partitions = session.node.map.partitions() as usize;
         let run = Run::begin(&self.store, id, schedule::facts_of(session.node), partitions, RunMode::Incremental)?;
-        let worked = run.copy_all(session, CHANGES_FOR, |pass, session| run.work(pass, session));
-        let stored = run.finish(worked.clone(), session.now_ms().max(id.began_ms))?;
-        Ok(match worked? {
-            Consistency::OneCut(read) => Chain::begin(&stored, read),
-            Consistency::KeyByKey | Consistency::CutsLost(_) => None,
-        })
+        run.complete(session, CHANGES_FOR, Run::work).map(Chain::begin)
     }
 }
 

@@ -233,6 +233,9 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
         wait_until("a healthy status", || safety(&mut cluster.client(node)).1);
         check_rounds(&mut cluster.client(node), &mut retries, round);
     }
+    // A cut builds on the runs that had none.
+    let run = fields(&send(&mut cluster.client(0), &mut retries, "DYN.ADMIN BACKUP NOW"));
+    assert!(run["consistent"].integer() == 1 && run["new_bytes"].integer() < run["bytes"].integer(), "{run:?}");
     let restored = Options::new(&cluster.path().join("restored")).start();
     crate::backup::succeeds(restored.port, &format!("import --backup {place}"));
     check_rounds(&mut restored.client(), &mut retries, round);

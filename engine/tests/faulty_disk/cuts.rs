@@ -205,6 +205,46 @@ fn a_flushall_costs_the_view() {
 }
 
 #[test]
+fn a_failed_log_write_costs_the_view() {
+    let fail_write = |run: &mut Run, _| {
+        run.node.settle_all();
+        run.node.disk.fail_call(Some(run.node.disk.calls()), false);
+        run.write(5);
+    };
+    assert_eq!(read_after(Durability::Sync, fail_write), Err(ViewLost::FailedWrite.to_string()));
+}
+
+#[test]
+fn a_view_gives_its_removed_files_up_when_the_disk_is_short_of_space() {
+    let fill_disk = |run: &mut Run, _| {
+        run.node.disk.set_free_space(12 << 20, 100 << 20);
+        run.write(1000);
+    };
+    assert_eq!(read_after(Durability::Sync, fill_disk), Err(ViewLost::DiskSpace.to_string()));
+}
+
+#[test]
+fn a_view_and_a_list_of_changes_end_at_their_share_of_memory_and_writes_go_on() {
+    const LIMIT_BYTES: usize = 4 << 20;
+    let mut run = Run::new(1, Durability::Sync);
+    run.node.cores[0].set_memory_limit(LIMIT_BYTES);
+    let cut = run.take_cut();
+    run.cuts.keep_changes(cut, u64::MAX);
+    let mut written = 0;
+    while run.changes(cut).is_ok() {
+        assert!(run.node.cores[0].view_bytes().max(run.node.cores[0].change_list_bytes()) < LIMIT_BYTES / 8);
+        for _ in 0..500 {
+            written += 1;
+            run.node.write(format!("new-{written}").as_bytes(), Some((b"value".to_vec(), 0)));
+            run.node.settle_all();
+        }
+    }
+    assert!(written > 2000, "the list has ended after {written} keys");
+    assert_eq!(run.read(cut, 0), Err(ViewLost::Memory.to_string()));
+    assert_eq!(run.present_keys().len(), written);
+}
+
+#[test]
 fn a_cut_that_has_ended_is_not_read() {
     let unknown = Err(ViewLost::Unknown.to_string());
     assert_eq!(read_after(Durability::Sync, |run, cut| run.cuts.end(cut)), unknown);

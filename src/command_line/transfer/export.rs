@@ -10,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use annulus_rdb::{Family, Value, Writer};
 use serde_json::json;
@@ -18,12 +18,8 @@ use serde_json::json;
 use super::connection::Connection;
 use super::progress::Progress;
 use super::{CommonFlags, DATABASES, TransferError, libraries, obstacles};
+use crate::backup::run::LOST_CUT_PAUSES;
 use cut::Outcome;
-
-/// An export that has lost so many cuts fails.
-const CUTS_MAX: usize = 3;
-/// The cause of a lost cut may pass in this time.
-const CUT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The flags of `annulus export`.
 #[derive(Debug, clap::Args)]
@@ -154,29 +150,29 @@ impl Export {
     /// Writes all keys, as of one cut if the flags and the cluster allow that.
     fn copy_keys<'a>(&'a self, connection: &mut Connection, file: &'a File) -> Result<Output<'a>, TransferError> {
         let mut output = self.begin(connection, file)?;
-        let mut lost_cuts = 0;
+        let mut pauses = LOST_CUT_PAUSES.into_iter();
         let cause = loop {
             if self.allow_stale {
                 break "--allow-stale reads one replica".to_owned();
             } else if self.key_by_key {
                 break "--key-by-key takes no cut".to_owned();
             }
-            match cut::copy_all(connection, &mut output)? {
+            let why = match cut::copy_all(connection, &mut output)? {
                 Outcome::Complete => {
                     output.counts.is_consistent = true;
                     return Ok(output);
                 }
                 Outcome::Unavailable(why) => break why,
-                Outcome::Lost(why) if lost_cuts + 1 == CUTS_MAX => {
-                    return Err(TransferError::Failed(format!(
-                        "the keys cannot be read as of one moment: {why}; try again, or accept keys of different \
-                         moments with --key-by-key"
-                    )));
-                }
-                Outcome::Lost(why) => eprintln!("annulus: the export has lost its cut, and begins again: {why}"),
-            }
-            lost_cuts += 1;
-            std::thread::sleep(CUT_PAUSE);
+                Outcome::Lost(why) => why,
+            };
+            let Some(pause) = pauses.next() else {
+                return Err(TransferError::Failed(format!(
+                    "the keys cannot be read as of one moment: {why}; try again, or accept keys of different moments \
+                     with --key-by-key"
+                )));
+            };
+            eprintln!("annulus: the export has lost its cut, and begins again: {why}");
+            std::thread::sleep(pause);
             drop(output);
             output = self.begin(connection, file)?;
         };

@@ -151,8 +151,7 @@ impl Backups {
         let mut reader =
             Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, loses_cuts: self.loses_cuts, meanwhile };
         run.check_origin(&mut reader, None)?;
-        let worked = run.copy_all(&mut reader, Duration::from_secs(3600), |pass, reader| run.work(pass, reader));
-        run.finish(worked, self.now_ms)
+        Ok(run.complete(&mut reader, Duration::from_secs(3600), Run::work)?.stored)
     }
 
     fn run(&mut self, fleet: &mut Fleet, node: usize) -> Manifest {

@@ -5,7 +5,6 @@ use annulus_backup_format::delta::list_packs;
 use super::*;
 use crate::backup::catalog::Catalog;
 use crate::backup::delta::Chain;
-use crate::backup::run::Consistency;
 use crate::backup::salvage::Salvage;
 use crate::bugs;
 use crate::config::MaxmemoryPolicy;
@@ -52,10 +51,7 @@ impl Scene {
             Some(chain.take().unwrap().add_delta(&backups.store, reader, id, CHANGES_FOR, || facts)?)
         } else {
             let run = Run::begin(&backups.store, id, facts, backups.partitions, RunMode::Incremental)?;
-            let worked = run.copy_all(reader, CHANGES_FOR, |pass, reader| run.work(pass, reader));
-            let stored = run.finish(worked.clone(), id.began_ms)?;
-            let Consistency::OneCut(read) = worked? else { panic!("the run is not consistent") };
-            Chain::begin(&stored, read)
+            Some(Chain::begin(run.complete(reader, CHANGES_FOR, Run::work)?).expect("the run is consistent"))
         };
         Ok(id)
     }
@@ -157,6 +153,22 @@ fn a_delta_has_a_write_that_only_one_of_its_replicas_has() {
     assert!(has_write());
     let _on = bugs::DELTA_LISTS_ONE_REPLICA.switch_on();
     assert!(!has_write());
+}
+
+#[test]
+fn a_chain_ends_after_59_deltas_or_before_an_hour() {
+    let mut scene = Scene::new(1);
+    let base = scene.base();
+    let has_room = |scene: &Scene, after_ms| {
+        scene.chain.as_ref().unwrap().has_room_for(RunId { began_ms: base.began_ms + after_ms, ..base })
+    };
+    assert!(has_room(&scene, 59 * 60_000) && !has_room(&scene, 3_600_000));
+    assert!(!has_room(&scene, 0), "a delta is later than the last run");
+    for _ in 0..59 {
+        assert!(has_room(&scene, 1000));
+        scene.delta();
+    }
+    assert!(!has_room(&scene, 1000));
 }
 
 #[test]

@@ -4,7 +4,6 @@ use super::*;
 use crate::backup::catalog::Catalog;
 use crate::backup::cluster::{Client, Cluster};
 use crate::backup::delta::Chain;
-use crate::backup::run::Consistency;
 use crate::bugs;
 use crate::commands::backup::wire::TakenCut;
 use crate::shard::tests::nodes::node_id;
@@ -62,10 +61,7 @@ fn run_at(fleet: &mut Fleet, cut: &TakenCut, backups: &mut Backups, chain: Optio
         Some(chain.add_delta(&backups.store, client, id, Duration::ZERO, || facts).unwrap())
     } else {
         let run = Run::begin(&backups.store, id, facts, 1, RunMode::Incremental).unwrap();
-        let worked = run.copy_all(client, Duration::ZERO, |pass, client| run.work(pass, client));
-        let stored = run.finish(worked.clone(), id.began_ms).unwrap();
-        let Ok(Consistency::OneCut(read)) = worked else { panic!("the run is not consistent") };
-        Chain::begin(&stored, read)
+        Some(Chain::begin(run.complete(client, Duration::ZERO, Run::work).unwrap()).expect("the run is consistent"))
     };
     (backups.keys(Catalog::list(&backups.store).unwrap().open(id).unwrap().manifest()), chain)
 }
