@@ -12,6 +12,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::path::Path;
 
 use annulus_cluster::control_plane::membership::Membership;
+use annulus_engine::CutId;
 use siphasher::sip::SipHasher13;
 
 use super::source::Source;
@@ -19,6 +20,7 @@ use super::{RestoreError, at, copy, target};
 use crate::node::files::members_file;
 use crate::node::files::replica_states_file;
 use crate::node::files::secrets::name_hash;
+use crate::node::files::snapshot;
 use crate::node_meta::NodeMeta;
 
 const NEW_BACKUPS: &str =
@@ -51,7 +53,7 @@ impl Member {
         }
         meta.cluster.name_hash = name_hash(name);
         map.forget_addresses();
-        map.record_restored_ring();
+        map.record_restored_snapshot(snapshot::read_cut(&source.root).map(CutId::number));
         Ok(Self { meta, map: Some(map.clone()) })
     }
 

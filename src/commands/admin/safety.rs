@@ -99,8 +99,9 @@ impl Told {
         if !view.restore_spans_rebalance {
             return self;
         }
-        let report = "Partitions moved between the snapshots of this restore, so writes may be missing: restore other \
-                      snapshots or a backup, or go on with annulus admin forget restore GIVE-UP-DATA.";
+        let report = "Partitions moved between the snapshots of this restore, or they are of different cuts, so writes \
+                      may be missing: restore other snapshots or a backup, or go on with annulus admin forget restore \
+                      GIVE-UP-DATA.";
         Self { state: "NOT SAFE", text: format!("{report} {}", self.text) }
     }
 

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use support::retries::Retries;
+
 use super::*;
 use crate::recovery::{restore_apart, wait_healthy};
 use crate::relayed_cluster::Place;
@@ -164,7 +166,11 @@ fn a_run_has_the_largest_values_of_other_nodes() {
     let cluster = start_cluster("largest", 4, "");
     let value: Vec<u8> = (0..16_u32 << 20).map(|position| (position % 251) as u8).collect();
     let keys = ["a", "b", "c", "d", "e", "f"].map(str::as_bytes);
-    keys.iter().for_each(|key| cluster.client(0).command(&[b"SET", key, &value]).expect_ok());
+    // A busy machine may miss the deadline of so large a write.
+    let mut retries = Retries::at_most(keys.len());
+    for key in keys {
+        retries.until_served("SET", || cluster.client(0).command(&[b"SET", key, &value])).expect_ok();
+    }
     assert!(succeeds(cluster.ports()[0], &format!("export {place}/all.rdb --json")).contains("\"consistent\":true"));
     let target = start(&directory, "target", "");
     succeeds(target.port, &format!("import {place}/all.rdb"));
@@ -204,6 +210,49 @@ fn an_export_is_one_cut_or_says_that_it_is_not() {
     }
 }
 
+/// Takes as many cuts as a node keeps, and returns their ids. Each reply begins with one, as a varint.
+fn take_two_cuts(client: &mut Client) -> [u64; 2] {
+    [(); 2].map(|()| {
+        let reply = ask(client, "DYN.BACKUP CUT");
+        let length = reply.bytes().iter().position(|byte| byte & 0x80 == 0).expect("a varint ends") + 1;
+        reply.bytes()[..length].iter().rev().fold(0, |id, byte| id << 7 | u64::from(byte & 0x7f))
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_run_outlasts_cuts_that_their_readers_have_abandoned() {
+    let directory = Directory::new("backup-abandoned");
+    let place = new_place(&directory, "backups");
+    let node = start(&directory, "node", &format!("--backup-to {place} --backup-every never"));
+    let client = &mut node.client();
+    take_two_cuts(client);
+    assert_eq!(fields(&ask(client, "DYN.ADMIN BACKUP NOW"))["consistent"].integer(), 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_export_that_gets_no_cut_three_times_fails_and_leaves_no_file() {
+    let directory = Directory::new("export-lost");
+    let place = new_place(&directory, "files");
+    let node = start(&directory, "node", "");
+    let client = &mut node.client();
+    fill(client);
+    let cuts = take_two_cuts(client);
+    let port = node.port;
+    let command = format!("export {place}/all.rdb");
+    let export = std::thread::spawn(move || annulus(port, &command));
+    wait_until("the end of the export", || {
+        cuts.iter().for_each(|cut| ask(client, &format!("DYN.BACKUP CUT {cut} RENEW 0")).expect_ok());
+        export.is_finished()
+    });
+    let output = export.join().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!((output.status.code(), said.matches("begins again").count()), (Some(1), 2), "{said}");
+    assert!(said.contains("--key-by-key"), "{said}");
+    assert_eq!(files_below(Path::new(&place)).len(), 0);
+}
+
 #[test]
 #[ignore = "slow"]
 fn the_snapshots_of_all_members_are_one_cut() {
@@ -234,4 +283,28 @@ fn the_snapshots_of_all_members_are_one_cut() {
         (0..3).map(|number| restore_apart(&cluster, &places, &all[0], number, configure)).collect();
     restored.iter().for_each(|node| wait_healthy(node.port));
     assert_invariants(&mut restored[0].client(), "the snapshots");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_status_warns_of_a_restore_from_different_cuts() {
+    let cluster = start_cluster("snapshot-mixed", 3, "");
+    let [mut snapshots, later] = ["first", "later"].map(|name| {
+        let directory = cluster.path().join(name);
+        succeeds(cluster.ports()[0], &format!("admin snapshot {} --all", directory.display()));
+        let entries = std::fs::read_dir(directory).unwrap();
+        let mut snapshots: Vec<_> = entries.map(|entry| entry.unwrap().path().display().to_string()).collect();
+        snapshots.sort();
+        snapshots
+    });
+    snapshots[2].clone_from(&later[2]);
+    let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
+    let configure = |options| with_flags(options, cluster.path(), "");
+    let restored: Vec<Node> =
+        (0..3).map(|number| restore_apart(&cluster, &places, &snapshots, number, configure)).collect();
+    wait_until("the warning", || {
+        String::from_utf8_lossy(&annulus(restored[0].port, "admin status").stdout).contains("of different cuts")
+    });
+    succeeds(restored[0].port, "admin forget restore GIVE-UP-DATA");
+    restored.iter().for_each(|node| wait_healthy(node.port));
 }

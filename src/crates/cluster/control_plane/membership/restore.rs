@@ -1,5 +1,6 @@
 //! Whether the snapshots from which a cluster was restored are all of one ring. If not, a partition may have moved from a
-//! node that took its snapshot later to one that had taken it, and its writes may be in neither.
+//! node that took its snapshot later to one that had taken it, and its writes may be in neither. Snapshots that
+//! were taken at a cut must also be of the same cut, or they can have part of a transaction.
 //!
 //! No node sees another's snapshot. So each restore records its snapshot's ring in the settings, and gossip compares them.
 //!
@@ -63,6 +64,12 @@ impl Membership {
     /// Records the ring of a snapshot's map for a new cluster, in place of the record of an earlier restore. Does nothing
     /// if a member's version could not read the record.
     pub fn record_restored_ring(&mut self) {
+        self.record_restored_snapshot(None);
+    }
+
+    /// As [`Membership::record_restored_ring`], with the number of the snapshot's cut if it has one. The records of two
+    /// snapshots differ if their rings or their cuts do.
+    pub fn record_restored_snapshot(&mut self, cut: Option<u64>) {
         let members = self.iter().filter(|(_, entry)| entry.role() != Role::Removed);
         let oldest = members.filter_map(|(node, entry)| Some((entry.announced()?.version, node))).min();
         let Some((_, author)) = oldest.filter(|(version, _)| *version >= Feature::RestoredRings.since_version()) else {
@@ -75,6 +82,9 @@ impl Membership {
                 out.extend_from_slice(&member.weight.get().to_le_bytes());
                 out.extend_from_slice(member.zone.name().as_bytes());
                 out.push(u8::MAX);
+            }
+            if let Some(cut) = cut {
+                out.extend_from_slice(&cut.to_le_bytes());
             }
         });
         let stamp = Stamp { clock: self.epoch(), author };
