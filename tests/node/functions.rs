@@ -170,6 +170,30 @@ fn an_import_skips_only_the_libraries_that_the_target_refuses() {
     assert_eq!(client.words("FCALL f 0").integer(), 1);
 }
 
+/// Concurrent loads in a cluster can leave this state.
+#[test]
+fn libraries_that_share_a_function_are_backed_up_and_restored() {
+    let directory = Directory::new("functions-shared");
+    let place = directory.path().display();
+    let source = crate::backup::start(&directory, "source", &format!("--backup-to {place} --backup-every never"));
+    let sources = ["first", "second", "x", "y", "z"].map(|name| {
+        let function = if name.len() > 1 { "shared" } else { name };
+        let padding = " ".repeat(250_000);
+        format!("#!lua name={name}\nredis.register_function('{function}', function() return '{name}' end){padding}")
+    });
+    let dump = annulus_rdb::dump_libraries(sources.iter().rev().map(String::as_bytes));
+    source.client().command(&[b"FUNCTION", b"RESTORE", &dump]).expect_ok();
+    succeeds(source.port, "admin backup now");
+    let target = crate::backup::start(&directory, "target", "");
+    // The smaller limit does not take all libraries in one command.
+    for limit in ["16mb", "1mb"] {
+        target.client().words(&format!("CONFIG SET proto-max-bulk-len {limit}")).expect_ok();
+        target.client().words("FUNCTION FLUSH").expect_ok();
+        assert!(succeeds(target.port, &format!("import --backup {place}")).contains("function libraries: 5"));
+        assert_eq!(target.client().words("FCALL shared 0").bytes(), b"first");
+    }
+}
+
 #[test]
 fn a_pipeline_of_slow_loads_lets_other_clients_run() {
     let directory = Directory::new("functions-pipeline");

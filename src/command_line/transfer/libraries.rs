@@ -1,6 +1,6 @@
 //! The function libraries of an import or export. A pass collects them in its summary, for FUNCTION RESTORE.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_rdb::{Unsupported, dump_libraries};
 use annulus_script::{FunctionLibrary, Interpreter};
@@ -20,6 +20,12 @@ pub(super) type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The name of a library; empty if its first line is not valid.
 pub(super) fn name_in(source: &[u8]) -> Vec<u8> {
     FunctionLibrary::name_in(source).unwrap_or_default().into_bytes()
+}
+
+/// The names of a library's functions, in lower case; none if it does not load.
+fn function_names(source: &[u8]) -> BTreeSet<String> {
+    let Ok(library) = LibraryLoader::begin().load(&mut Interpreter::default(), source) else { return BTreeSet::new() };
+    library.functions().map(|(function, _)| function.name().to_ascii_lowercase()).collect()
 }
 
 /// A report's line about libraries, after a line break.
@@ -88,7 +94,14 @@ impl Summary {
             return Ok(());
         }
         for (name, source) in std::mem::take(&mut self.libraries) {
-            let Some(why) = target.restore_libraries(std::iter::once(&source))? else {
+            let mut refusal = target.restore_libraries(std::iter::once(&source))?;
+            if refusal.is_some() {
+                // A node takes libraries that share a function only in one command.
+                let own = function_names(&source);
+                let sharing = self.libraries.values().filter(|other| !function_names(other).is_disjoint(&own));
+                refusal = target.restore_libraries(sharing.chain([&source]))?;
+            }
+            let Some(why) = refusal else {
                 self.libraries.insert(name, source);
                 continue;
             };

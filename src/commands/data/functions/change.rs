@@ -55,14 +55,15 @@ pub(crate) fn edits(change: &LibraryChange, table: &UserTable) -> Result<(Vec<Us
     Ok((edits.into_iter().map(|(name, rules)| UserEdit { name, rules }).collect(), Fulfilled::Reply(reply)))
 }
 
+/// The added libraries may share a function, because a dump can have that after concurrent loads.
 fn check_function_names<'a>(
     kept: impl Iterator<Item = &'a Arc<FunctionLibrary>>,
     added: &[Arc<FunctionLibrary>],
 ) -> Result<(), String> {
     let kept = kept.flat_map(|library| library.functions());
-    let mut names: BTreeSet<_> = kept.map(|(function, _)| function.name().to_ascii_lowercase()).collect();
+    let names: BTreeSet<_> = kept.map(|(function, _)| function.name().to_ascii_lowercase()).collect();
     for (function, _) in added.iter().flat_map(|library| library.functions()) {
-        if !names.insert(function.name().to_ascii_lowercase()) {
+        if names.contains(&function.name().to_ascii_lowercase()) {
             return Err(format!("Function {} already exists", function.name()));
         }
     }
