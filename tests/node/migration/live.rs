@@ -304,6 +304,13 @@ fn a_source_that_cannot_save_is_imported() {
     wait_until("the failed save", || Client::connect(source.port).words("PING").error().is_some_and(is_refused));
     succeeds(&command(directory.path(), node.port, &format!("import {}", source.url())).output().unwrap());
     assert_equal(&source.contents(), &exported(directory.path(), node.port));
+
+    node.client().words("FLUSHALL").expect_ok();
+    source.run("CONFIG SET notify-keyspace-events EA");
+    let mut follower = Follower::start(directory.path(), node.port, &source, "--scan");
+    follower.wait_compared();
+    succeeds(&finish(directory.path()));
+    assert_equal(&source.contents(), &exported(directory.path(), node.port));
 }
 
 #[test]

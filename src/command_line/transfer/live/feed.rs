@@ -157,7 +157,7 @@ impl Listener {
 pub(super) struct Link {
     stream: Stream,
     status: Arc<Status>,
-    pub(super) heartbeat: Option<fn() -> Pipeline>,
+    pub(super) heartbeat: Option<Box<dyn Fn() -> Pipeline>>,
     sent: Instant,
     pub(super) bytes_read: u64,
 }
@@ -173,7 +173,9 @@ impl Read for Link {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let began = Instant::now();
         while began.elapsed() < SILENCE_MAX && !self.status.is_dropped.load(Ordering::Relaxed) {
-            if let Some(heartbeat) = self.heartbeat.filter(|_| self.sent.elapsed() >= HEARTBEAT_INTERVAL) {
+            if let Some(heartbeat) = &self.heartbeat
+                && self.sent.elapsed() >= HEARTBEAT_INTERVAL
+            {
                 self.send(&heartbeat())?;
             }
             match self.stream.read(buffer) {

@@ -3,7 +3,7 @@
 //! Notifications can be turned off, and FLUSHALL sends none. The cut-over therefore compares everything.
 
 use std::convert::Infallible;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, mpsc};
 use std::time::Instant;
 
 use super::changes::Change;
@@ -13,7 +13,7 @@ use crate::command_line::admin::AdminError;
 
 const SETTING: &str = "notify-keyspace-events";
 
-/// The offset is a time of this process. Each PING carries it, and the reply follows all earlier notifications.
+/// The offset is a time of this process. The reply to a PING follows all notifications from before the PING was sent.
 pub(super) fn position_now() -> Position {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Position { history: String::new(), offset: START.elapsed().as_micros() as u64 }
@@ -26,11 +26,25 @@ pub(super) fn listen(listener: &mut Listener) -> Result<Infallible, AdminError> 
     if let Reply::Error(text) = Reply::read(&mut link).map_err(|error| listener.broken(error))? {
         return Err(AdminError::Refused(format!("{text} (PSUBSCRIBE at {})", listener.endpoint)));
     }
-    link.get_mut().heartbeat = Some(|| Pipeline::of(&[b"PING", position_now().offset.to_string().as_bytes()]));
+    let (ping_times, unanswered) = mpsc::channel();
+    link.get_mut().heartbeat = Some(Box::new(move || {
+        ping_times.send(position_now().offset).expect("the receiver lives while the link is read");
+        Pipeline::of(&[b"PING"])
+    }));
+    let on_pong = |listener: &Listener| {
+        if let Ok(sent) = unanswered.try_recv() {
+            listener.advance(sent);
+        }
+    };
     listener.attach(Position { offset: 0, ..position_now() });
     loop {
         let reply = Reply::read(&mut link).map_err(|error| listener.broken(error))?;
         if let Reply::Error(text) = &reply {
+            // A source that cannot save refuses PING, but still announces its expiries.
+            if text.starts_with("MISCONF") {
+                on_pong(listener);
+                continue;
+            }
             return Err(AdminError::Refused(format!("{text} (PING at {})", listener.endpoint)));
         }
         match &reply.into_strings().unwrap_or_default()[..] {
@@ -41,7 +55,7 @@ pub(super) fn listen(listener: &mut Listener) -> Result<Infallible, AdminError> 
                 }
                 Some((database, _)) => listener.note(database, key, Change::Write),
             },
-            [_, time] => listener.advance(String::from_utf8_lossy(time).parse().unwrap_or(0)),
+            [_, _] => on_pong(listener),
             _ => {}
         }
     }

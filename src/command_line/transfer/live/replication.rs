@@ -35,7 +35,7 @@ pub(super) fn listen(listener: &mut Listener) -> Result<Infallible, AdminError> 
     let start = parse_answer(&answer, &listener.endpoint)?;
     let commands = CommandKeys::load(listener)?;
     discard_snapshot(&mut link).map_err(|error| listener.broken(error))?;
-    link.get_mut().heartbeat = Some(|| Pipeline::of(&[b"REPLCONF", b"ACK", b"0"]));
+    link.get_mut().heartbeat = Some(Box::new(|| Pipeline::of(&[b"REPLCONF", b"ACK", b"0"])));
     let consumed = |link: &BufReader<Link>| link.get_ref().bytes_read - link.buffer().len() as u64;
     let (first_offset, first_byte, mut database) = (start.offset, consumed(&link), 0);
     listener.attach(start);
