@@ -27,6 +27,10 @@ impl Reply {
         let word = text.split(' ').next().unwrap_or_default();
         (TRANSIENT_ERRORS.contains(&word) || text.starts_with("OOM too many large")).then_some(text)
     }
+
+    fn is_lack_of_space(&self) -> bool {
+        matches!(self, Self::Error(text) if text.starts_with("OOM") || text.starts_with("MISCONF"))
+    }
 }
 
 /// A reply to SCAN.
@@ -95,6 +99,8 @@ pub(super) struct Connection {
     pub(super) doubts: u64,
     /// How often it has connected at a command. The server may have restarted before.
     pub(super) reconnects: u64,
+    /// Commands that a full node refuses are sent again, because the pages of a deleted key are freed only later.
+    pub(super) waits_for_space: bool,
 }
 
 struct Socket {
@@ -118,7 +124,7 @@ impl Connection {
 
     /// Connects at the first command.
     pub(super) fn lazy(endpoint: &str, login: Login) -> Self {
-        Self { endpoint: endpoint.to_owned(), login, socket: None, doubts: 0, reconnects: 0 }
+        Self { endpoint: endpoint.to_owned(), login, socket: None, doubts: 0, reconnects: 0, waits_for_space: false }
     }
 
     /// A further socket after its login, for a protocol in which the server sends unasked.
@@ -144,8 +150,22 @@ impl Connection {
         AdminError::Exchange { endpoint: self.endpoint.clone(), error }
     }
 
-    /// Sends commands once. After an `Err`, any of them may have run.
+    /// Sends commands so that each runs at most once. After an `Err`, any of them may have run.
     pub(super) fn send_once(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, AdminError> {
+        let mut replies = self.exchange(database, pipeline)?;
+        let mut backoff = Backoff::new();
+        while self.waits_for_space {
+            let refused: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].is_lack_of_space()).collect();
+            if refused.is_empty() || backoff.wait(replies[refused[0]].describe()).is_err() {
+                break;
+            }
+            let repeated = self.exchange(database, &pipeline.only(&refused))?;
+            refused.into_iter().zip(repeated).for_each(|(at, reply)| replies[at] = reply);
+        }
+        Ok(replies)
+    }
+
+    fn exchange(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, AdminError> {
         self.reconnects += u64::from(self.socket.is_none());
         let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
         if socket.database != database {

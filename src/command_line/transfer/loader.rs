@@ -7,6 +7,7 @@
 //! A large collection whose parts the node would refuse is one RESTORE too, which deletes nothing if it fails. That is
 //! one with an element near the size limit. In a keyspace that merges, it is also one that is itself near that limit, or
 //! has field expiries. A loader also replaces an existing key by one RESTORE whenever that takes the collection.
+//! Otherwise it first saves the key's old value, and writes that back after a failure.
 //!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
@@ -20,6 +21,8 @@ use annulus_object::value::tree::cursor_of;
 use annulus_rdb::{ExpiringField, Value};
 
 use super::connection::{Backoff, Connection};
+use super::old_value::OldValue;
+use super::siblings::write_siblings;
 use super::{CommonFlags, TransferError, may_have_expired, rights, shown, sizes, streams};
 use crate::client::{Pipeline, Reply};
 use crate::commands::hash::expiring::MERGING;
@@ -158,21 +161,65 @@ pub(super) fn write_batch(
     }
 }
 
-/// Writes a large collection so that a failure leaves its key as it was, unless the key exists and only parts can replace it.
+/// Writes a large collection, and leaves its key as it was if that fails.
 fn load_large(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
-    let is_new = connection.ask(record.database, &[b"EXISTS", &record.key])? == Reply::Integer(0);
-    if !is_new {
-        if try_replace_whole(connection, record, value_bytes_max)? {
-            return Ok(());
+    if refuses_parts(connection, record, value_bytes_max)? {
+        return write_whole(connection, record, value_bytes_max);
+    }
+    if connection.ask(record.database, &[b"EXISTS", &record.key])? != Reply::Integer(0) {
+        return replace_large(connection, record, value_bytes_max);
+    }
+    write_parts(connection, record, value_bytes_max).map_err(|error| {
+        match connection.send_once(record.database, &Pipeline::of(&[b"DEL", &record.key])).as_deref() {
+            Ok([Reply::Integer(_)]) => error,
+            _ => error.followed_by(&may_be_incomplete(record)),
         }
-        require_rights_for_parts(connection, record)?;
+    })
+}
+
+fn replace_large(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
+    if try_replace_whole(connection, record, value_bytes_max)? {
+        return Ok(());
     }
-    let written = write_large(connection, record, value_bytes_max);
-    if written.is_err() && is_new {
-        // If this fails too, the error has named the key already.
-        let _ = connection.send_once(record.database, &Pipeline::of(&[b"DEL", &record.key]));
+    require_rights_for_parts(connection, record)?;
+    let old = OldValue::save(connection, record.database, &record.key)?;
+    let Err(error) = write_parts(connection, record, value_bytes_max) else { return Ok(()) };
+    let Some(old) = old else { return Err(error.followed_by(&may_be_incomplete(record))) };
+    Err(match write_back(connection, &old.siblings, value_bytes_max) {
+        Ok(()) => error.followed_by(&format!("The key {} has its old value again.", shown(&record.key))),
+        Err(why) => error
+            .followed_by(&may_be_incomplete(record))
+            .followed_by(&format!("Its old value cannot be written back: {why}"))
+            .followed_by(&old.keep_file()),
+    })
+}
+
+/// Replaces the rest of a failed write by the key's old values. That rest may have filled the node.
+fn write_back(connection: &mut Connection, siblings: &[Record], value_bytes_max: usize) -> Result<(), TransferError> {
+    let old = &siblings[0];
+    connection.waits_for_space = true;
+    write_batch(connection, old.database, &Pipeline::of(&[b"DEL", &old.key]))?;
+    if siblings.len() > 1 {
+        return write_siblings(connection, siblings);
     }
-    written
+    if !is_large(&old.value, part_bytes(value_bytes_max)) {
+        let mut pipeline = Pipeline::default();
+        push_write(old, &mut pipeline);
+        write_batch(connection, old.database, &pipeline)?;
+    } else if refuses_parts(connection, old, value_bytes_max)? {
+        write_whole(connection, old, value_bytes_max)?;
+    } else {
+        write_parts(connection, old, value_bytes_max)?;
+    }
+    // The key's keyspace may have given it an expiry.
+    if old.expires_ms.is_none() && connection.ask(old.database, &[b"PEXPIRETIME", &old.key])? != Reply::Integer(-1) {
+        write_batch(connection, old.database, &Pipeline::of(&[b"PERSIST", &old.key]))?;
+    }
+    Ok(())
+}
+
+fn may_be_incomplete(record: &Record) -> String {
+    format!("The key {} may be missing or incomplete now.", shown(&record.key))
 }
 
 /// Fails if the user may not run a command that follows the DEL of a key.
@@ -215,15 +262,16 @@ pub(super) fn write_large(
     record: &Record,
     value_bytes_max: usize,
 ) -> Result<(), TransferError> {
-    // Before the DEL, which would lose the key that an earlier run has written.
-    if !sizes::fits_in_parts(&record.value, value_bytes_max)
-        || !fits_cart_in_parts(&record.value, value_bytes_max) && merges(connection, record)?
-    {
+    if refuses_parts(connection, record, value_bytes_max)? {
         return write_whole(connection, record, value_bytes_max);
     }
-    write_parts(connection, record, value_bytes_max).map_err(|error| {
-        error.followed_by(&format!("The key {} may be missing or incomplete now.", shown(&record.key)))
-    })
+    write_parts(connection, record, value_bytes_max).map_err(|error| error.followed_by(&may_be_incomplete(record)))
+}
+
+/// Whether the target would refuse a part of a collection. That must be known before the DEL of its key.
+fn refuses_parts(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<bool, TransferError> {
+    Ok(!sizes::fits_in_parts(&record.value, value_bytes_max)
+        || !fits_cart_in_parts(&record.value, value_bytes_max) && merges(connection, record)?)
 }
 
 fn write_parts(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {

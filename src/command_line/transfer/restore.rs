@@ -11,16 +11,18 @@
 //! that never comes, which PERSIST then removes. Siblings keep it, because PERSIST would merge them.
 
 use std::collections::BTreeSet;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use annulus_object::keyspace::KEYSPACES_MAX;
 use annulus_rdb::{Entry, Value};
 
-use super::connection::{Backoff, Connection};
+use super::connection::Connection;
 use super::import::Origin;
 use super::loader::{self, Loader, Record};
 use super::progress::Progress;
 use super::removal::RestoredKeys;
+use super::run_choice::{RunChoice, require_unambiguous};
+use super::siblings::write_siblings;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown, sizes};
@@ -62,23 +64,6 @@ pub(super) struct BackupFlags {
     access: S3Access,
 }
 
-#[derive(Debug, Clone, Copy)]
-enum RunChoice {
-    Named(RunId),
-    /// In Unix seconds.
-    By(u64),
-}
-
-impl RunChoice {
-    fn parse(text: &str) -> Result<Self, String> {
-        let in_utc = || humantime::parse_rfc3339(text).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok();
-        let choice = RunId::parse(text).map(Self::Named).or_else(|| in_utc().map(|since| Self::By(since.as_secs())));
-        choice.ok_or_else(|| {
-            "write a time in UTC as 2027-01-31T02:00:00Z, or a run from `annulus admin backup list`".into()
-        })
-    }
-}
-
 impl From<BackupError> for TransferError {
     fn from(error: BackupError) -> Self {
         match error {
@@ -114,13 +99,12 @@ impl BackupFlags {
         let store = crate::backup::open_store(&target, LONG_RETRY)?;
         let catalog = Catalog::list(&store)?;
         let mut runs = catalog.runs().to_vec();
-        if let Some(RunChoice::By(unix_s)) = self.at {
-            drop_runs_with_later_cuts(&catalog, &mut runs, unix_s)?;
+        if let Some(choice) = self.at {
+            choice.drop_runs_with_later_cuts(&catalog, &mut runs)?;
         }
         let is_chosen = |run: &&RunId| match self.at {
             None => !run.is_in_future(unix_ms()),
-            Some(RunChoice::Named(named)) => **run == named,
-            Some(RunChoice::By(unix_s)) => run.began_ms / 1000 <= unix_s,
+            Some(choice) => choice.admits(**run),
         };
         let mut run = match (runs.iter().rfind(is_chosen), runs.first().zip(runs.last())) {
             (Some(run), _) => *run,
@@ -168,7 +152,7 @@ impl BackupFlags {
         if !self.skip_damaged {
             manifest.require_complete()?;
         }
-        if self.at.is_none() {
+        if self.at.is_none_or(|choice| choice.is_imprecise_for(run)) {
             require_unambiguous(&catalog, &runs, &manifest)?;
         }
         eprintln!("annulus: the run {run} began at {}, and has {} keys, {consistency}", run.time(), manifest.keys());
@@ -184,64 +168,6 @@ impl BackupFlags {
             restored_keys: self.remove_others.then(RestoredKeys::default),
         }))
     }
-}
-
-/// Leaves out the newest runs that began before a time, but whose keys are of a later moment. A wrong FLUSHALL during a run
-/// makes such a one. The time at which a run began, as `backup list` shows it, still chooses a run that has
-/// taken its cut within a second.
-fn drop_runs_with_later_cuts(catalog: &Catalog<'_>, runs: &mut Vec<RunId>, unix_s: u64) -> Result<(), TransferError> {
-    while let Some(at) = runs.iter().rposition(|run| run.began_ms / 1000 <= unix_s) {
-        let cut_ms = match catalog.summary(runs[at]) {
-            // The caller reports it.
-            Err(BackupError::Damaged(..)) => None,
-            summary => summary?.cut_ms,
-        };
-        let began_ms = runs[at].began_ms;
-        let is_of_that_time =
-            |cut_ms| cut_ms / 1000 <= unix_s || (began_ms / 1000 == unix_s && cut_ms <= began_ms + 1000);
-        if cut_ms.is_none_or(is_of_that_time) {
-            break;
-        }
-        if at == 0 {
-            let text =
-                format!("the oldest run {} has the keys of a later moment: name it with --at to restore it", runs[at]);
-            return Err(TransferError::Failed(text));
-        }
-        eprintln!("annulus: the run {} is passed over, because it has the keys of a later moment", runs.remove(at));
-    }
-    Ok(())
-}
-
-/// Refuses to take an empty run by default if an older one has keys, as after a FLUSHALL or the loss of a cache. It warns
-/// if an older one has ten times as many.
-fn require_unambiguous(catalog: &Catalog<'_>, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
-    const RUNS_MAX: usize = 200;
-    // Of each chain of deltas, only the last one is checked.
-    let is_inside_chain = |pair: &&[RunId]| pair.iter().all(|run| catalog.is_delta(*run));
-    let checked = runs.windows(2).rev().filter(|pair| !is_inside_chain(pair)).map(|pair| &pair[0]);
-    for run in checked.filter(|run| **run < newest.run).take(RUNS_MAX) {
-        let keys = match catalog.summary(*run) {
-            Err(BackupError::Damaged(..)) if newest.keys() > 0 => continue,
-            Err(error @ BackupError::Damaged(..)) => {
-                return Err(TransferError::Failed(format!(
-                    "the newest run is empty, and {error}: choose one with --at"
-                )));
-            }
-            older => older?.keys,
-        };
-        if keys > 10 * newest.keys() {
-            let text = format!(
-                "the newest run has {}, but the run {run} has {keys} keys: choose one with --at",
-                newest.keys()
-            );
-            if newest.keys() == 0 {
-                return Err(TransferError::Failed(text));
-            }
-            eprintln!("annulus: {text}");
-            break;
-        }
-    }
-    Ok(())
 }
 
 impl Backup<'_> {
@@ -531,44 +457,5 @@ impl Origin for Backup<'_> {
             probes.push(&[b"DYN.ADMIN", b"USERS", b"DRY-RUN"]);
         }
         probes
-    }
-}
-
-/// Replaces a key by concurrent strings: each is written with the same context. After a failure, a new context covers
-/// those that were written.
-fn write_siblings(target: &mut Connection, siblings: &[Record]) -> Result<(), TransferError> {
-    let (Record { database, key, .. }, mut backoff) = (&siblings[0], Backoff::new());
-    loop {
-        let context = match target.ask(*database, &[b"DYN.GET", key])? {
-            Reply::Error(text) if text.starts_with("WRONGTYPE") => {
-                // After a DEL, a failure would leave no key at all.
-                let mut first = Pipeline::default();
-                loader::push_write(&siblings[0], &mut first);
-                loader::write_batch(target, *database, &first)?;
-                continue;
-            }
-            Reply::Array(items) => items.into_iter().next().and_then(Reply::into_bytes).unwrap_or_default(),
-            other => return Err(TransferError::of_key(key, other.describe())),
-        };
-        let mut puts = Pipeline::default();
-        for Record { value, expires_ms, .. } in siblings.iter().rev() {
-            let Value::String(string) = value else { return Err(TransferError::of_key(key, "a sibling is no string")) };
-            let expiry = expires_ms.map(|at_ms| at_ms.to_string());
-            let expiry = expiry.iter().flat_map(|at_ms| [b"PXAT", at_ms.as_bytes()]);
-            puts.push(
-                &[&b"DYN.PUT"[..], key, string, b"CONTEXT", &context].into_iter().chain(expiry).collect::<Vec<_>>(),
-            );
-        }
-        match target
-            .send_once(*database, &puts)
-            .map(|replies| replies.into_iter().find(|it| matches!(it, Reply::Error(_))))
-        {
-            Ok(None) => return Ok(()),
-            Ok(Some(reply)) => {
-                backoff.wait(reply.transient_error().ok_or_else(|| TransferError::of_key(key, reply.describe()))?)?
-            }
-            Err(error) if error.is_denial() => return Err(error.into()),
-            Err(error) => backoff.wait(&error.to_string())?,
-        }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
 
 use support::directory::Directory;
-use support::node::Node;
+use support::node::{Node, Options};
 
-use super::{IN_2100_MS, ask, back_up, fails, start, strings, succeeds};
+use super::{IN_2100_MS, ask, back_up, fails, start, strings, succeeds, with_flags};
 
 fn forward_requests(mut client: TcpStream, mut node: TcpStream, refused: &[&str]) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 16];
@@ -56,6 +57,12 @@ fn push(node: &Node, key: &str, elements: usize) {
     }
 }
 
+/// The file that a restore has announced.
+fn file_of_old_value(said: &str) -> &Path {
+    let (_, rest) = said.split_once("its old value is in ").expect("the restore names a file");
+    Path::new(rest.lines().next().expect("a name follows"))
+}
+
 #[test]
 fn a_collection_that_fits_one_command_is_replaced_whole_or_not_at_all() {
     let directory = Directory::new("restore-whole");
@@ -93,7 +100,7 @@ fn a_collection_of_each_type_that_replaces_its_key_is_equal_and_can_grow() {
 }
 
 #[test]
-fn a_larger_collection_is_not_deleted_without_the_rights_and_is_named_if_it_stays_incomplete() {
+fn a_larger_collection_is_not_deleted_without_the_rights_and_without_a_copy() {
     let directory = Directory::new("restore-parts");
     let (node, restore) = node_with_backups(&directory);
     let mut client = node.client();
@@ -102,13 +109,72 @@ fn a_larger_collection_is_not_deleted_without_the_rights_and_is_named_if_it_stay
     ask(&mut client, "ACL SETUSER weak on nopass ~* +@all -rpush");
     let error = fails(node.port, &format!("{restore} --keys-only --user weak"));
     assert!(error.contains("'rpush'"), "{error}");
+    ask(&mut client, "ACL SETUSER weak +rpush -lrange");
+    let error = fails(node.port, &format!("{restore} --keys-only --user weak"));
+    assert!(error.contains("'lrange'"), "{error}");
     assert_eq!(ask(&mut client, "LLEN list").integer(), 120);
 
+    push(&node, "list", 1);
     let error = fails(relay_refusing(&node, &["RPUSH"]), &restore);
     assert!(error.contains("The key \"list\" may be missing or incomplete"), "{error}");
+    let (_, advice) = error.split_once("`annulus ").expect("the error names a command");
+    succeeds(node.port, advice.split('`').next().unwrap());
+    assert_eq!(ask(&mut client, "LLEN list").integer(), 121);
+    std::fs::remove_file(file_of_old_value(&error)).unwrap();
+
+    ask(&mut client, "DEL list");
     // This failure follows the last part.
     fails(relay_refusing(&node, &["LLEN"]), &restore);
     assert_eq!(ask(&mut client, "EXISTS list").integer(), 0, "a key that the target lacked is not left unfinished");
+}
+
+#[test]
+fn a_key_of_each_type_gets_its_old_value_back_if_a_part_is_refused() {
+    let directory = Directory::new("restore-old-value");
+    let (node, restore) = node_with_backups(&directory);
+    let mut client = node.client();
+    push(&node, "key", 120);
+    back_up(&mut client);
+    let relay = relay_refusing(&node, &["RPUSH"]);
+    let before = directory.path().join("before.rdb").display().to_string();
+    let expiring = format!("HSETEX key PXAT {IN_2100_MS} FIELDS 1 # v");
+    for write in ["SET key #", "SADD key #", "HSET key # v", "ZADD key 0.1 #", "XADD key * f #", &expiring] {
+        ask(&mut client, "DEL key");
+        for number in 0..600 {
+            ask(&mut client, &write.replace('#', &format!("{number:02000}")));
+        }
+        if write.starts_with("ZADD") {
+            ask(&mut client, &format!("PEXPIREAT key {IN_2100_MS}"));
+        }
+        succeeds(node.port, &format!("export {before}"));
+        let error = fails(relay, &restore);
+        assert!(error.contains("has its old value again"), "{error}");
+        assert!(!file_of_old_value(&error).exists());
+        succeeds(node.port, &format!("import {before} --verify-only"));
+    }
+
+    ask(&mut client, "DEL key");
+    let context = strings(&ask(&mut client, "DYN.GET key")).remove(0);
+    for value in ["one", "two"] {
+        ask(&mut client, &format!("DYN.PUT key {value} CONTEXT {context}"));
+    }
+    fails(relay, &restore);
+    assert_eq!(strings(&ask(&mut client, "DYN.GET key"))[1..], ["two", "one"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_old_value_comes_back_after_the_new_one_has_filled_the_node() {
+    let directory = Directory::new("restore-full");
+    let (source, restore) = node_with_backups(&directory);
+    push(&source, "list", 7000);
+    back_up(&mut source.client());
+    let options = Options::new(&directory.path().join("target")).durability("memory");
+    let target = with_flags(options, directory.path(), "--memory-limit 64mb").start();
+    push(&target, "list", 300);
+    let error = fails(target.port, &restore);
+    assert!(error.contains("OOM") && error.contains("has its old value again"), "{error}");
+    assert_eq!(ask(&mut target.client(), "LLEN list").integer(), 300);
 }
 
 #[test]

@@ -86,3 +86,19 @@ fn a_time_before_a_flushall_does_not_choose_the_run_that_it_has_interrupted() {
     succeeds(node.port, &format!("import --backup {place} --at {}", humantime::format_rfc3339(before_flush)));
     assert_eq!(keys(client, 0), ["kept"]);
 }
+
+#[test]
+fn the_second_in_which_an_empty_run_began_does_not_choose_it_over_one_with_keys() {
+    let directory = Directory::new("backup-at-second");
+    let (node, place) = start_with_backups(&directory, "");
+    let client = &mut node.client();
+    ask(client, "SET kept 1");
+    back_up(client);
+    ask(client, "FLUSHALL");
+    let began = SystemTime::UNIX_EPOCH + Duration::from_millis(RunId::parse(&back_up(client)).unwrap().began_ms);
+    let restore = format!("import --backup {place} --at");
+    assert!(fails(node.port, &format!("{restore} {}", humantime::format_rfc3339_seconds(began))).contains("its name"));
+    let before = began - Duration::from_millis(1);
+    succeeds(node.port, &format!("{restore} {}", humantime::format_rfc3339_millis(before)));
+    assert_eq!(keys(client, 0), ["kept"]);
+}
