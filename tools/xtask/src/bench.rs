@@ -8,6 +8,7 @@
 
 pub(crate) mod admission;
 mod aims;
+mod backups;
 mod chart;
 mod cluster;
 mod collections;
@@ -61,7 +62,7 @@ use suite::{Options, Part, SUITES, Suite};
 
 const SECONDS: u32 = 4;
 const SECONDS_QUICK: u32 = 1;
-/// The length of a run with or without compaction.
+/// The length of a run with or without compaction, or a backup.
 const TURN_SECONDS: u32 = 60;
 const TURN_SECONDS_QUICK: u32 = 5;
 /// The length of a run with or without an outage.
@@ -80,7 +81,7 @@ pub(crate) struct Arguments {
     /// Interleaved rounds of every case
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
-    /// Length of one run [default: 4, with --quick 1; of compaction 60 and 5, of outage 24 and 12, of moving 45 and 10]
+    /// Length of one run [default: 4, with --quick 1; of compaction and backups 60 and 5, of outage 24 and 12, of moving 45 and 10]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: Option<u32>,
     /// Short runs, at most a million keys: for trying out, not for figures
@@ -140,7 +141,7 @@ impl Arguments {
             self.options();
         let rest = match suite {
             "cold-reads" if !quick => format!(" --seconds {seconds} --gib {gib}"),
-            "compaction" => format!(" --seconds {turn_seconds}"),
+            "compaction" | "backups" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
             "moving" => format!(" --seconds {moving_seconds} --load {load}"),
             "admission" => format!(" --load {load}"),
@@ -270,6 +271,8 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
                 results.machine.versions = quorum::store::versions(context.programs);
                 quorum::run(context)
             }
+            Part::BackupLatency(setup) => backups::latency(context, &setup),
+            Part::BackupCost(setup) => backups::cost(context, &setup),
             Part::Copying => copying::run(context),
             Part::Transactions => transactions::run(context),
             Part::Streams => streams::run(context),

@@ -57,6 +57,9 @@ pub(crate) enum Metric {
     BytesPerKey,
     Drains,
     Compactions,
+    CpuMs,
+    StoredKb,
+    ObjectsStored,
 }
 
 impl Metric {
@@ -106,6 +109,9 @@ impl Metric {
             Metric::BytesPerKey => "resident bytes per key",
             Metric::Drains => "drains",
             Metric::Compactions => "partitions compacted",
+            Metric::CpuMs => "CPU",
+            Metric::StoredKb => "stored",
+            Metric::ObjectsStored => "objects stored",
         }
     }
 
@@ -128,6 +134,7 @@ impl Metric {
             | Metric::Errors
             | Metric::Hints
             | Metric::ObjectsSent
+            | Metric::ObjectsStored
             | Metric::CopiedShare
             | Metric::BackgroundShare
             | Metric::BytesPerKey
@@ -138,9 +145,9 @@ impl Metric {
             Metric::CopyRate => "MB/s",
             Metric::StolenPercent | Metric::SlowWaitsPercent => "%",
             Metric::IdleCpuMs => "ms/s",
-            Metric::StartMs | Metric::GapMs | Metric::GapMedianMs => "ms",
+            Metric::CpuMs | Metric::StartMs | Metric::GapMs | Metric::GapMedianMs => "ms",
             Metric::HintsGoneS | Metric::EqualS | Metric::ShownS | Metric::MovedS => "s",
-            Metric::ExchangedKb | Metric::LinkKb | Metric::RestKb | Metric::ObjectsKb => "KB",
+            Metric::ExchangedKb | Metric::LinkKb | Metric::RestKb | Metric::ObjectsKb | Metric::StoredKb => "KB",
             Metric::ClientShare => "of a core",
         }
     }

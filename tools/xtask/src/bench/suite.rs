@@ -4,6 +4,7 @@
 
 use super::admission;
 use super::aims;
+use super::backups;
 use super::cluster;
 use super::collections;
 use super::commands;
@@ -92,6 +93,8 @@ pub(crate) enum Part {
     Moving(Moving),
     Admission,
     Quorum,
+    BackupLatency(Setup),
+    BackupCost(Setup),
     Copying,
     Transactions,
     Streams,
@@ -114,7 +117,8 @@ impl Part {
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
             Part::Moving(plan) => (true, Some(plan.seconds)),
-            Part::Copying | Part::Exchange(_) => (true, None),
+            Part::BackupLatency(_) => (true, Some(options.turn_seconds)),
+            Part::BackupCost(_) | Part::Copying | Part::Exchange(_) => (true, None),
         }
     }
 }
@@ -262,6 +266,10 @@ pub(crate) const SUITES: &[Suite] = &[
     Suite {
         verdict: admission::verdict,
         ..suite("admission", "Hints, a join and compaction together, at half of capacity", |_| vec![Part::Admission])
+    },
+    Suite {
+        verdict: backups::verdict,
+        ..suite("backups", "What a delta costs beside a full run, and what clients notice of it", backups::parts)
     },
     Suite {
         verdict: copying::verdict,
