@@ -24,6 +24,9 @@ pub(crate) const FOUNDINGS_MERGE: Bug = Bug::new("foundings-merge");
 /// A replica ignores its promises when it stores a SET, so a value that a concurrent round creates can hide that SET.
 pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-set");
 
+/// A SET takes a partial replica's word that it has missed no version, so an older value outlives it.
+pub(crate) const PARTIAL_REPLICA_PROVES_OVERWRITE: Bug = Bug::new("partial-replica-proves-overwrite");
+
 /// A SET that expires replaces only the Paxos writes that it has seen, so one in doubt shows the old value after it.
 pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
 
@@ -94,6 +97,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     FOUNDINGS_MERGE,
     BATCH_ACKED_AT_FIRST_WRITE,
     BATCH_HIDES_OUTCOME,
+    PARTIAL_REPLICA_PROVES_OVERWRITE,
     BATCH_HIDES_ROUTES,
     BATCH_LACKS_HORIZONS,
     BATCH_REPEATS_KEY,

@@ -29,6 +29,7 @@
 //! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
 mod fast_path;
+mod partial_replicas;
 mod timeouts;
 
 use annulus_object::{Fullness, ObjectView};
@@ -36,6 +37,7 @@ use smallvec::SmallVec;
 
 use self::fast_path::Acks;
 pub(crate) use self::fast_path::Progress;
+use self::partial_replicas::PartialReplicas;
 pub(crate) use self::timeouts::Urgency;
 use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId, RequestId, StoreToken};
@@ -100,6 +102,7 @@ pub(crate) struct Copies {
     tally: WriteTally,
     strictness: Strictness,
     is_overwrite: bool,
+    partial: PartialReplicas,
     /// The write is a Paxos accept: only acceptors count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
     /// One of them has.
@@ -178,6 +181,7 @@ impl Copies {
         assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
         self.strictness = Strictness::None;
+        self.partial = PartialReplicas::of(context, key.partition, healthy);
         self.is_claimed = is_claimed;
         self.is_preempted = false;
         self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
@@ -486,6 +490,7 @@ impl Copies {
         is_stored: bool,
         is_durable: bool,
     ) {
+        self.note_routes_of(node, mark);
         if !is_stored || !self.count_on_fast_path(node, mark, is_durable) {
             self.leave_fast_path(context);
             self.tally_outcome(context, id, (node, mark), is_stored, is_durable);

@@ -617,10 +617,13 @@ impl Put {
         let mut until_us = self.deadline_us;
         if !self.is_answered {
             match self.verdict(context) {
-                Verdict::Met => match self.copies.awaits_second_zone_us(context) {
-                    Some(due_us) if !is_over => until_us = until_us.min(due_us),
-                    _ => self.answer_written(context),
-                },
+                Verdict::Met => {
+                    let second_zone_us = self.copies.awaits_second_zone_us(context);
+                    match second_zone_us.or_else(|| self.copies.awaits_complete_replica_us(context)) {
+                        Some(due_us) if !is_over => until_us = until_us.min(due_us),
+                        _ => self.answer_written(context),
+                    }
+                }
                 Verdict::Pending if !is_over => {}
                 _ if mutated(Mutation::TimeoutForgotten) => self.is_answered = true,
                 _ if mutated(Mutation::TimeoutAsSuccess) => self.answer_written(context),

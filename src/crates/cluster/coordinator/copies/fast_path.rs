@@ -164,7 +164,7 @@ impl Copies {
                 return if is_complete { None } else { Some(Progress::Pending) };
             }
             let has_more_replicas = context.routes.changed_copies().is_some_and(|copies| copies > self.quorum.n);
-            if has_more_replicas || self.is_in_one_zone(context, stored) {
+            if has_more_replicas || self.relies_on_partial(stored) || self.is_in_one_zone(context, stored) {
                 return None;
             }
         }

@@ -34,7 +34,9 @@ impl Put {
             if self.grant.is_none() {
                 context.outlast_cut_off(&key, &mut self.options, &mut self.deadline_us);
             }
-            return self.copies.expire_suspects(context) || self.options != RequestOptions::default();
+            return self.copies.expire_suspects(context)
+                || self.copies.may_await_complete_replica()
+                || self.options != RequestOptions::default();
         }
         let key = self.saved.borrowed().key;
         context.outlast_cut_off(&key, &mut self.options, &mut self.deadline_us);

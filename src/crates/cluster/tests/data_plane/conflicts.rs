@@ -2,7 +2,7 @@
 
 use annulus_object::Dot;
 
-use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions, node};
+use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions, assert_holds_but_for, node};
 
 /// Node 0 misses a write; then a client of node `through` overwrites the key. Returns the dot of the first write and
 /// the conflicts that were reported.
@@ -29,6 +29,47 @@ fn a_replica_reports_a_version_that_the_coordinator_lacks() {
 fn the_report_reaches_a_node_that_has_forwarded_the_write() {
     let (missed, conflicts) = overwrite_after_missed_write(World::new(4), 3, true);
     assert_eq!(conflicts, [missed]);
+}
+
+/// Nodes 1 and 2 have a write, and node 1 loses its disk. So only node 2, which replies last, can report that write.
+fn with_one_copy_left() -> (World, Dot) {
+    let mut world = World::new(3);
+    world.nodes.iter_mut().for_each(|node| node.ring.knows_conflicts = true);
+    world.cuts.extend([(1, 0), (2, 0)]);
+    let first = world.put(1, b"k", &WriteOptions { value: Some(b"old"), ..WriteOptions::default() });
+    world.settle();
+    let ClientReply::Written { dot, .. } = world.told[&first] else { panic!("two replicas are enough") };
+    world.replace_disk(1);
+    world.cuts.clear();
+    (world, dot)
+}
+
+#[test]
+fn a_write_waits_for_the_complete_replicas_if_a_partial_one_has_replied() {
+    let is_reported = |through| {
+        let (mut world, missed) = with_one_copy_left();
+        let client = world.put(through, b"k", &WriteOptions { value: Some(b"new"), ..WriteOptions::default() });
+        world.settle();
+        assert!(matches!(world.told[&client], ClientReply::Written { .. }));
+        world.conflicts.iter().map(|(_, newest)| *newest).eq([missed])
+    };
+    for through in [0, 1] {
+        assert_holds_but_for(&["partial-replica-proves-overwrite"], || is_reported(through));
+    }
+}
+
+#[test]
+fn a_write_is_not_refused_for_a_complete_replica_that_does_not_answer() {
+    for is_known_down in [true, false] {
+        let (mut world, _) = with_one_copy_left();
+        world.cuts.extend([(0, 2), (1, 2), (2, 0), (2, 1)]);
+        world.set_up(2, !is_known_down);
+        let client = world.put(0, b"k", &WriteOptions { value: Some(b"new"), ..WriteOptions::default() });
+        world.settle();
+        assert_eq!(world.told.contains_key(&client), is_known_down);
+        world.wait(600);
+        assert!(matches!(world.told[&client], ClientReply::Written { .. }));
+    }
 }
 
 #[test]
