@@ -199,7 +199,8 @@ impl<D: Disk> Shard<D> {
         let node = &self.core.node;
         let counts = &mut self.core.counts;
         let engine = self.execution.engine();
-        counts.set(Metric::BackupMemoryBytes, (engine.view_bytes() + engine.change_list_bytes()) as u64);
+        let published = &node.metrics.cores()[usize::from(self.core.number)];
+        published.publish_backup_memory(engine.view_bytes() + engine.change_list_bytes());
         if self.core.number == 0 && node.config.backup.target.is_some() {
             let uptime_s = self.core.now.unix_ms.saturating_sub(node.started_ms) / 1000;
             counts.set(Metric::BackupAgeSeconds, node.backups.age_s(self.core.now.unix_ms).unwrap_or(uptime_s));

@@ -63,6 +63,8 @@ pub struct CoreMetrics {
     requests: PublishedDurations,
     /// The CPU time of the core's thread, in microseconds.
     busy_us: AtomicU64,
+    /// The memory that the core keeps for cuts. [`Metric`] is released, and cannot grow.
+    backup_memory_bytes: AtomicU64,
     /// The values at the last CONFIG RESETSTAT. INFO subtracts them; exported counters are never reset.
     forgotten: [AtomicU64; METRIC_COUNT],
 }
@@ -177,6 +179,7 @@ impl CoreMetrics {
             latencies: std::array::from_fn(|_| Histogram::new()),
             requests: PublishedDurations::new(),
             busy_us: AtomicU64::new(0),
+            backup_memory_bytes: AtomicU64::new(0),
             forgotten: [const { AtomicU64::new(0) }; METRIC_COUNT],
         }
     }
@@ -208,6 +211,11 @@ impl CoreMetrics {
             published.write(own);
         }
         self.requests.write(&counts.requests);
+    }
+
+    /// Publishes the memory of the core's views and lists of changes. Only the owning core may call this.
+    pub(crate) fn publish_backup_memory(&self, bytes: usize) {
+        self.backup_memory_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
     /// Publishes the CPU time of the core's thread. Only the owning core may call this.

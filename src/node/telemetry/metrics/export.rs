@@ -42,6 +42,7 @@ impl Collector for Exporter {
         let silence: Vec<u64> = self.metrics.silence_ms().collect();
         let help = "Milliseconds since the core's loop last turned";
         encode_cores(&mut encoder, "last_turn_ms", help, Kind::Gauge, &silence)?;
+        self.encode_backup_memory(&mut encoder)?;
         self.encode_busy(&mut encoder)?;
         self.encode_requests(&mut encoder)?;
         self.encode_commands(&mut encoder)?;
@@ -62,6 +63,13 @@ impl Exporter {
             }
         }
         Ok(())
+    }
+
+    fn encode_backup_memory(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let cores = self.metrics.cores().iter();
+        let bytes: Vec<u64> = cores.map(|core| core.backup_memory_bytes.load(Ordering::Relaxed)).collect();
+        let help = "Memory of the old states and the lists of changed keys that backups and exports need";
+        encode_cores(encoder, "backup_memory_bytes", help, Kind::Gauge, &bytes)
     }
 
     fn encode_busy(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {

@@ -72,7 +72,6 @@ metrics! {
     Gauge BackupIntervalSeconds "backup_interval_seconds" "`backup-every`, on core 0; 0 without a schedule";
     Counter BackupsFailed "backups_failed" "Backup runs of this node that failed, on core 0";
     Counter BackupUploadedBytes "backup_uploaded_bytes" "Bytes that its backup runs have uploaded, on core 0";
-    Gauge BackupMemoryBytes "backup_memory_bytes" "Memory of the old states and the lists of changed keys that backups and exports need";
     Counter ProtocolErrors "protocol_errors" "Connections closed because of malformed requests, or too much input during CLIENT PAUSE";
     Counter MessagesDelivered "messages_delivered" "Published messages that were given to subscribers, each subscriber counting";
     Counter MessagesDropped "messages_dropped" "Published messages that were not passed on to a node or core, because it was not reached or too much waited for it";

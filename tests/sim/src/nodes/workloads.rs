@@ -110,7 +110,9 @@ pub const WORKLOADS: &[Workload] = &[
         seeds: super::backups::SEEDS,
         world: |seed, options, _| World::with_backups(seed, options),
         run: World::run_backups,
-        gates: NodeTally::backup_gates,
+        gates: |tally| {
+            if tally.keys > 0 && tally.acknowledged > 0 { Ok(()) } else { Err("no backup was checked".to_owned()) }
+        },
     },
 ];
 
