@@ -95,7 +95,7 @@ impl Summary {
         }
         for (name, source) in std::mem::take(&mut self.libraries) {
             let mut refusal = target.restore_libraries(std::iter::once(&source))?;
-            if refusal.is_some() {
+            if refusal.as_ref().is_some_and(|why| why.ends_with("already exists")) {
                 // A node takes libraries that share a function only in one command.
                 let own = function_names(&source);
                 let sharing = self.libraries.values().filter(|other| !function_names(other).is_disjoint(&own));
