@@ -26,7 +26,7 @@ const VALUE_BYTES: u64 = 100;
 const KEYS_PER_CHANGED: u64 = 100;
 const REQUESTS_PER_SECOND: f64 = 5_000.0;
 /// The time between two runs while their cost is measured.
-const COST_PERIOD: Duration = Duration::from_secs(15);
+const COST_PERIOD: Duration = Duration::from_secs(10);
 /// A measurement of CPU time begins so long before the run is due.
 const LEAD: Duration = Duration::from_millis(300);
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -85,8 +85,10 @@ pub(crate) fn cost(context: &Context, setup: &Setup) -> (Table, Result<(), Strin
     let columns = vec![Metric::CpuMs, Metric::StoredKb, Metric::ObjectsStored];
     let mut table = new_table(context, setup, [DELTA, FULL], columns);
     let result = Scene::measure(context, setup, COST_PERIOD, &["--backup-rate", "1gb"], |scene, round| {
-        // The keys must change after one run, and well before the next.
-        scene.wait_for_run()?;
+        // The keys must change well before the next run, which needs a chain to build on.
+        scene.wait_for_delta()?;
+        // A delta that is overdue after a long run may end just before the next is due.
+        scene.wait_for_delta()?;
         load::preload(context.programs, &mut scene.server, scene.changed_keys, VALUE_BYTES, context.scratch)?;
         let before = scene.runs();
         sleep_until_before_run(COST_PERIOD, LEAD);
@@ -98,10 +100,8 @@ pub(crate) fn cost(context: &Context, setup: &Setup) -> (Table, Result<(), Strin
             wire::ask(scene.server.port(), &["DYN.ADMIN", "BACKUP", "NOW", "FULL"], RUN_TIMEOUT).map(drop)
         })?;
         scene.require_new_runs(before, Runs { ordinary: 1, deltas: 0 })?;
-        // The next scheduled run begins a new chain.
-        scene.wait_for_run()?;
         for (side, values) in [(DELTA, delta), (FULL, full)] {
-            println!("  {side} · round {round}: {values:?}");
+            println!("  {side} · round {round}: {:.0} ms of CPU", values[&Metric::CpuMs]);
             table.runs.push(Run { case: COST.into(), contestant: side.into(), round, values, remarks: Vec::new() });
         }
         Ok(())
@@ -187,11 +187,17 @@ impl Scene {
     fn require_new_runs(&self, before: Runs, expected: Runs) -> Result<(), String> {
         let now = self.runs();
         let new = Runs { ordinary: now.ordinary - before.ordinary, deltas: now.deltas - before.deltas };
-        if new == expected { Ok(()) } else { Err(format!("the store has got {new:?} instead of {expected:?}")) }
+        if new == expected {
+            return Ok(());
+        }
+        // Any node may have led the run, and its log has the cause.
+        let logs: Vec<String> = self.server.nodes().iter().map(|node| node.failure("is a possible leader")).collect();
+        Err(format!("the store has got {new:?} instead of {expected:?}\n{}", logs.join("\n")))
     }
 
-    fn wait_for_run(&mut self) -> Result<(), String> {
-        self.wait_for_other_runs_than(self.runs())
+    fn wait_for_delta(&mut self) -> Result<(), String> {
+        let before = self.runs();
+        self.server.wait_until(RUN_TIMEOUT, |_| Runs::in_store(&self.store).deltas > before.deltas).map(drop)
     }
 
     fn wait_for_other_runs_than(&mut self, before: Runs) -> Result<(), String> {
@@ -236,7 +242,7 @@ pub(crate) fn verdict(results: &Results) -> Vec<String> {
         }
         for metric in &table.columns {
             if let Some(share) = ratio(table, COST, (DELTA, FULL), *metric) {
-                let what = format!("{}: {} of a delta, in % of a full run's", table.title, metric.title());
+                let what = format!("{}: {}, delta in % of full run", table.title, metric.title());
                 lines.push(at_most(&what, Some(100.0 * share.median), COST_PERCENT_MAX));
             }
         }

@@ -110,7 +110,7 @@ impl Metric {
             Metric::Drains => "drains",
             Metric::Compactions => "partitions compacted",
             Metric::CpuMs => "CPU",
-            Metric::StoredKb => "stored",
+            Metric::StoredKb => "bytes stored",
             Metric::ObjectsStored => "objects stored",
         }
     }
