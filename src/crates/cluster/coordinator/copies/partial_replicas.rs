@@ -56,7 +56,9 @@ impl Copies {
         let mut kept = 0_u32;
         let mut can_progress = false;
         for (slot, &owner) in self.owners.iter().enumerate() {
-            if self.tally.is_lost(slot) || self.tally.waiting().any(|(node, _)| node == owner) {
+            // Once a fallback has a lost copy, that is sent again only for PW.
+            let is_resent = self.tally.is_lost(slot) && (!self.tally.is_kept(slot) || self.tally.needs_replicas());
+            if is_resent || self.tally.waiting().any(|(node, _)| node == owner) {
                 // A node that has just started does not know yet which replicas are complete.
                 can_progress |=
                     owner == context.common.node || context.routes.is_up(owner) && !context.is_suspected(owner);
