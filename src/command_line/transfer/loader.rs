@@ -22,7 +22,7 @@ use annulus_rdb::{ExpiringField, Value};
 
 use super::connection::{Backoff, Connection};
 use super::old_value::OldValue;
-use super::siblings::write_siblings;
+use super::siblings::{NEVER_MS, write_siblings};
 use super::{CommonFlags, TransferError, may_have_expired, rights, shown, sizes, streams};
 use crate::client::{Pipeline, Reply};
 use crate::commands::hash::expiring::MERGING;
@@ -184,8 +184,8 @@ fn replace_large(connection: &mut Connection, record: &Record, value_bytes_max: 
     require_rights_for_parts(connection, record)?;
     let old = OldValue::save(connection, record.database, &record.key)?;
     let Err(error) = write_parts(connection, record, value_bytes_max) else { return Ok(()) };
-    let Some(old) = old else { return Err(error.followed_by(&may_be_incomplete(record))) };
-    Err(match write_back(connection, &old.siblings, value_bytes_max) {
+    let Some(mut old) = old else { return Err(error.followed_by(&may_be_incomplete(record))) };
+    Err(match write_back(connection, &mut old.siblings, value_bytes_max) {
         Ok(()) => error.followed_by(&format!("The key {} has its old value again.", shown(&record.key))),
         Err(why) => error
             .followed_by(&may_be_incomplete(record))
@@ -195,14 +195,17 @@ fn replace_large(connection: &mut Connection, record: &Record, value_bytes_max: 
 }
 
 /// Replaces the rest of a failed write by the key's old values. That rest may have filled the node.
-fn write_back(connection: &mut Connection, siblings: &[Record], value_bytes_max: usize) -> Result<(), TransferError> {
+fn write_back(
+    connection: &mut Connection,
+    siblings: &mut [Record],
+    value_bytes_max: usize,
+) -> Result<(), TransferError> {
     let old = &siblings[0];
     connection.waits_for_space = true;
     write_batch(connection, old.database, &Pipeline::of(&[b"DEL", &old.key]))?;
     if siblings.len() > 1 {
-        return write_siblings(connection, siblings);
-    }
-    if !is_large(&old.value, part_bytes(value_bytes_max)) {
+        write_siblings(connection, siblings)?;
+    } else if !is_large(&old.value, part_bytes(value_bytes_max)) {
         let mut pipeline = Pipeline::default();
         push_write(old, &mut pipeline);
         write_batch(connection, old.database, &pipeline)?;
@@ -211,11 +214,15 @@ fn write_back(connection: &mut Connection, siblings: &[Record], value_bytes_max:
     } else {
         write_parts(connection, old, value_bytes_max)?;
     }
-    // The key's keyspace may have given it an expiry.
-    if old.expires_ms.is_none() && connection.ask(old.database, &[b"PEXPIRETIME", &old.key])? != Reply::Integer(-1) {
-        write_batch(connection, old.database, &Pipeline::of(&[b"PERSIST", &old.key]))?;
+    if old.expires_ms.is_some() || connection.ask(old.database, &[b"PEXPIRETIME", &old.key])? == Reply::Integer(-1) {
+        return Ok(());
     }
-    Ok(())
+    // The key's keyspace has given it an expiry. PERSIST would merge siblings.
+    if siblings.len() == 1 {
+        return write_batch(connection, old.database, &Pipeline::of(&[b"PERSIST", &old.key]));
+    }
+    siblings.iter_mut().for_each(|sibling| sibling.expires_ms = Some(NEVER_MS));
+    write_siblings(connection, siblings)
 }
 
 fn may_be_incomplete(record: &Record) -> String {

@@ -209,7 +209,8 @@ impl KeyReader<'_> {
             Ok(Some(stream)) => Ok(Value::Stream(Box::new(stream))),
             Ok(None) => Err(Unread::Gone),
             // A later part may be the one that has lost its page.
-            Err(error) => Err(Unread::Refused(error.to_string())),
+            Err(error) if error.to_string().contains(": ERR ") => Err(Unread::Refused(error.to_string())),
+            Err(error) => Err(Unread::Failed(error)),
         }
     }
 }

@@ -22,7 +22,7 @@ use super::loader::{self, Loader, Record};
 use super::progress::Progress;
 use super::removal::RestoredKeys;
 use super::run_choice::{RunChoice, require_unambiguous};
-use super::siblings::write_siblings;
+use super::siblings::{NEVER_MS, write_siblings};
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown, sizes};
@@ -37,8 +37,6 @@ use crate::command_line::admin::AdminError;
 use crate::config::backup::{S3Access, Target};
 use crate::node::slot::SLOTS;
 
-/// The start of the year 9000.
-const NEVER_MS: i64 = 221_845_392_000_000;
 /// So many keys wait for their PERSIST at most.
 const PERSISTENT_KEYS_MAX: usize = 50_000;
 

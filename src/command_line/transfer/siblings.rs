@@ -7,6 +7,9 @@ use super::connection::{Backoff, Connection};
 use super::loader::{self, Record};
 use crate::client::{Pipeline, Reply};
 
+/// An expiry that never comes, for a value to which its keyspace would give one: the start of the year 9000.
+pub(super) const NEVER_MS: i64 = 221_845_392_000_000;
+
 /// Replaces a key by concurrent strings: each is written with the same context. After a failure, a new context covers
 /// those that were written.
 pub(super) fn write_siblings(target: &mut Connection, siblings: &[Record]) -> Result<(), TransferError> {

@@ -158,8 +158,10 @@ fn a_key_of_each_type_gets_its_old_value_back_if_a_part_is_refused() {
     for value in ["one", "two"] {
         ask(&mut client, &format!("DYN.PUT key {value} CONTEXT {context}"));
     }
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET key ttl 1h");
     fails(relay, &restore);
     assert_eq!(strings(&ask(&mut client, "DYN.GET key"))[1..], ["two", "one"]);
+    assert!(ask(&mut client, "PEXPIRETIME key").integer() > IN_2100_MS);
 }
 
 #[test]
