@@ -56,6 +56,8 @@ fn a_failed_write_does_not_count_beside_a_stored_one() {
 fn a_replica_with_other_routes_does_not_count_for_a_strict_quorum() {
     assert_holds_but_for(&["batch-hides-routes", "fast-path-ignores-routes"], || {
         let mut world = World::with_write_batches(3);
+        // With W 2 the writes would also wait because that replica may be partial.
+        world.quorum.w = 1;
         world.quorum.pw = 2;
         world.nodes[1].ring.fingerprint = 2;
         let clients = send_two_to_one_replica(&mut world);
