@@ -143,7 +143,7 @@ impl Pass {
 }
 
 /// A cut of which a run has read every partition.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct ReadCut {
     pub(super) id: CutId,
     unix_ms: u64,
@@ -154,7 +154,7 @@ pub(super) struct ReadCut {
 }
 
 /// Whether all keys of a run are of one moment.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) enum Consistency {
     OneCut(ReadCut),
     /// They are not, because the cluster has not finished its upgrade to a version that takes cuts.
@@ -273,7 +273,7 @@ impl<'a> Run<'a> {
         mut work: impl FnMut(&Self, &Pass, &mut dyn Cluster) -> Result<(), BackupError>,
     ) -> Result<CompleteRun, BackupError> {
         let worked = self.copy_all(cluster, changes_for, |pass, cluster| work(&self, pass, cluster));
-        // A simulated clock may lag behind the run's id.
+        // A run does not end before it began, even if the clock has gone back.
         let now_ms = cluster.now_ms().max(self.id.began_ms);
         self.finish(worked, now_ms)
     }

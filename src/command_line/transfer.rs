@@ -7,6 +7,7 @@ mod connection;
 mod export;
 mod files;
 mod import;
+mod key_reader;
 mod libraries;
 mod live;
 mod loader;

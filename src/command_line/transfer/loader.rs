@@ -209,10 +209,8 @@ fn write_back(
         let mut pipeline = Pipeline::default();
         push_write(old, &mut pipeline);
         write_batch(connection, old.database, &pipeline)?;
-    } else if refuses_parts(connection, old, value_bytes_max)? {
-        write_whole(connection, old, value_bytes_max)?;
     } else {
-        write_parts(connection, old, value_bytes_max)?;
+        write_large(connection, old, value_bytes_max)?;
     }
     if old.expires_ms.is_some() || connection.ask(old.database, &[b"PEXPIRETIME", &old.key])? == Reply::Integer(-1) {
         return Ok(());
@@ -225,7 +223,7 @@ fn write_back(
     write_siblings(connection, siblings)
 }
 
-fn may_be_incomplete(record: &Record) -> String {
+pub(super) fn may_be_incomplete(record: &Record) -> String {
     format!("The key {} may be missing or incomplete now.", shown(&record.key))
 }
 
@@ -272,7 +270,7 @@ pub(super) fn write_large(
     if refuses_parts(connection, record, value_bytes_max)? {
         return write_whole(connection, record, value_bytes_max);
     }
-    write_parts(connection, record, value_bytes_max).map_err(|error| error.followed_by(&may_be_incomplete(record)))
+    write_parts(connection, record, value_bytes_max)
 }
 
 /// Whether the target would refuse a part of a collection. That must be known before the DEL of its key.

@@ -46,7 +46,7 @@ pub(super) struct BackupFlags {
     /// Restore a backup from this place, instead of importing a SOURCE
     #[arg(long, value_name = "DIR|s3://BUCKET/PATH", conflicts_with_all = ["sources", "follow", "finish"])]
     backup: Option<String>,
-    /// The last run that has the state of this time or an earlier one, such as 2027-01-31T02:00:00Z, or the run of this name [default: the newest]
+    /// The last run that has the state of this second or an earlier one, such as 2027-01-31T02:00:00Z; a fraction is exact. Or the run of this name [default: the newest]
     #[arg(long, value_name = "TIME|RUN", requires = "backup", value_parser = RunChoice::parse)]
     at: Option<RunChoice>,
     /// Restore no keyspaces, users or function libraries

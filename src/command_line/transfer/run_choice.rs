@@ -85,8 +85,8 @@ impl RunChoice {
     }
 }
 
-/// Refuses to take an empty run that was not chosen precisely if an older one has keys, as after a FLUSHALL or the loss of a cache. It warns
-/// if an older one has ten times as many.
+/// Checks a run that was not chosen precisely. It refuses an empty one if an older one has keys, as after a FLUSHALL or the
+/// loss of a cache, and warns if an older one has ten times as many.
 pub(super) fn require_unambiguous(
     catalog: &Catalog<'_>,
     runs: &[RunId],

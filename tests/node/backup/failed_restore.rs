@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use support::directory::Directory;
@@ -115,6 +116,9 @@ fn a_larger_collection_is_not_deleted_without_the_rights_and_without_a_copy() {
     assert_eq!(ask(&mut client, "LLEN list").integer(), 120);
 
     push(&node, "list", 1);
+    // Only damage lets a key go without a copy.
+    fails(relay_refusing(&node, &["LRANGE"]), &restore);
+    assert_eq!(ask(&mut client, "LLEN list").integer(), 121);
     let error = fails(relay_refusing(&node, &["RPUSH"]), &restore);
     assert!(error.contains("The key \"list\" may be missing or incomplete"), "{error}");
     let (_, advice) = error.split_once("`annulus ").expect("the error names a command");
@@ -177,6 +181,28 @@ fn the_old_value_comes_back_after_the_new_one_has_filled_the_node() {
     let error = fails(target.port, &restore);
     assert!(error.contains("OOM") && error.contains("has its old value again"), "{error}");
     assert_eq!(ask(&mut target.client(), "LLEN list").integer(), 300);
+}
+
+#[test]
+fn a_damaged_key_is_replaced_without_a_copy() {
+    let directory = Directory::new("restore-damaged");
+    let (source, restore) = node_with_backups(&directory);
+    push(&source, "victim", 120);
+    back_up(&mut source.client());
+    let mut target = start(&directory, "target", "");
+    ask(&mut target.client(), &format!("SET victim {}", "v".repeat(2000)));
+    // After a start the record is not in memory.
+    target.stop();
+    let target = start(&directory, "target", "");
+    let (file, at) = crate::scrub::record_below(directory.path().join("target"));
+    std::fs::File::options().write(true).open(file).and_then(|file| file.write_all_at(b"V", at)).unwrap();
+    ask(&mut target.client(), "CONFIG SET proto-max-bulk-len 1mb");
+    let output = super::annulus(target.port, &restore);
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains("without a copy"),
+        "{output:?}"
+    );
+    assert_eq!(ask(&mut target.client(), "LLEN victim").integer(), 120);
 }
 
 #[test]

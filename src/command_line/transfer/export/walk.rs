@@ -10,6 +10,7 @@ use annulus_rdb::Value;
 use super::Output;
 use crate::client::{Pipeline, Reply};
 use crate::command_line::transfer::connection::{Connection, ScanPage};
+use crate::command_line::transfer::key_reader::{pairs, sorted_set};
 use crate::command_line::transfer::{TransferError, fingerprint, streams};
 
 /// The number of values that are in memory at a time.
@@ -157,11 +158,6 @@ impl KeyType {
         if matches!(&reply, Reply::Array(items) if items.len() == items_if_gone) {
             return Ok(None);
         }
-        let pairs = |strings: Vec<Vec<u8>>| {
-            let mut strings = strings.into_iter();
-            std::iter::from_fn(move || strings.next().zip(strings.next()))
-        };
-        let scored = |(member, score): (Vec<u8>, Vec<u8>)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
         let value = match self {
             Self::String => reply.into_strings().and_then(|strings| strings.into_iter().nth(1)).map(Value::String),
             Self::List => reply.into_strings().map(Value::List),
@@ -169,10 +165,7 @@ impl KeyType {
             Self::Hash => reply.into_strings().map(|strings| Value::Hash(pairs(strings).collect())),
             Self::ExpiringHash => parse_fields(reply),
             Self::Stream => unreachable!("it takes several replies"),
-            Self::SortedSet => reply
-                .into_strings()
-                .and_then(|strings| pairs(strings).map(scored).collect::<Option<_>>())
-                .map(Value::SortedSet),
+            Self::SortedSet => reply.into_strings().and_then(sorted_set),
         };
         value.map(Some).ok_or_else(|| TransferError::of_key(key, "the node's reply has an unexpected form"))
     }

@@ -217,7 +217,8 @@ impl Copier<'_> {
             match one {
                 Wanted::Absent { key, .. } => pipeline.push(&[b"DEL", key]),
                 Wanted::Present(record) if loader::is_large(&record.value, part_bytes) => {
-                    loader::write_large(&mut self.target, record, self.filter.value_bytes_max)?;
+                    loader::write_large(&mut self.target, record, self.filter.value_bytes_max)
+                        .map_err(|error| error.followed_by(&loader::may_be_incomplete(record)))?;
                 }
                 Wanted::Present(record) => loader::push_write(record, &mut pipeline),
             }

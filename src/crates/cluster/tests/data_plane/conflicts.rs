@@ -59,6 +59,18 @@ fn a_write_waits_for_the_complete_replicas_if_a_partial_one_has_replied() {
 }
 
 #[test]
+fn a_coordinator_that_has_not_heard_of_a_lost_disk_waits_because_of_the_other_routes() {
+    assert_holds_but_for(&["partial-replica-proves-overwrite"], || {
+        let (mut world, missed) = with_one_copy_left();
+        world.nodes[0].ring.lacking.clear();
+        world.nodes[1].ring.fingerprint = 2;
+        world.put(0, b"k", &WriteOptions { value: Some(b"new"), ..WriteOptions::default() });
+        world.settle();
+        world.conflicts.iter().map(|(_, newest)| *newest).eq([missed])
+    });
+}
+
+#[test]
 fn a_write_is_not_refused_for_a_complete_replica_that_does_not_answer() {
     for is_known_down in [true, false] {
         let (mut world, _) = with_one_copy_left();
