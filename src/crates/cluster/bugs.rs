@@ -27,6 +27,9 @@ pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-se
 /// A SET takes a partial replica's word that it has missed no version, so an older value outlives it.
 pub(crate) const PARTIAL_REPLICA_PROVES_OVERWRITE: Bug = Bug::new("partial-replica-proves-overwrite");
 
+/// A SET that expires gets a purge time beside a partial replica, so a value that only an absent replica has outlives it.
+pub(crate) const SET_BESIDE_PARTIAL_IS_PURGED: Bug = Bug::new("set-beside-partial-is-purged");
+
 /// A SET that expires replaces only the Paxos writes that it has seen, so one in doubt shows the old value after it.
 pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
 
@@ -98,6 +101,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     BATCH_ACKED_AT_FIRST_WRITE,
     BATCH_HIDES_OUTCOME,
     PARTIAL_REPLICA_PROVES_OVERWRITE,
+    SET_BESIDE_PARTIAL_IS_PURGED,
     BATCH_HIDES_ROUTES,
     BATCH_LACKS_HORIZONS,
     BATCH_REPEATS_KEY,

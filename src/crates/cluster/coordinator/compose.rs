@@ -9,6 +9,7 @@
 //! purge at = when the new version and all that it replaces have expired; never, if some of that is not local,
 //!            if it deletes a value that has not expired, under last-writer-wins,                          (E1, L2)
 //!            if a silent replica may have a Paxos write in doubt,                                            (E6)
+//!            if it is a SET beside a partial replica,                                                        (E9)
 //!            or if it is a rewrite or a delete outside Paxos                                                 (E8)
 //! ```
 //!
@@ -36,6 +37,7 @@ use crate::data_plane::event::{Key, Now};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
 use crate::paxos::acceptor::Grant;
+use crate::placement::route::Routes;
 
 /// Deferred writes join a run once they take this part of the largest object.
 const DEFERRED_SHARE: usize = 16;
@@ -250,19 +252,22 @@ pub(crate) fn compose(
     // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
     let policy = context.routes.keyspaces().policy(write.key.bytes);
     let is_lww = policy.is_lww() && !mutated(Mutation::LwwTombstoneEnds);
+    let is_expiring_set = write.context.is_none() && is_new_value && write.wanted.expires_at_ms != 0 && !is_versioned;
+    // The replicas that acknowledge it may not know the value that it replaces, so it covers Paxos writes unseen (rule E9).
+    let may_miss_value = is_expiring_set && has_partial_replica(context.routes, write.key.partition);
     // A reader takes any plain tombstone with a purge time for a value that has expired (rule E8).
     let may_end = context.routes.supports(Feature::PurgeTimes)
         && (ballot.is_some() || is_new_value)
         && !deletes_live_value
         && !is_lww
-        && !awaits_replicas;
+        && !awaits_replicas
+        && !may_miss_value;
     let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
     let is_retained = ballot.is_some()
         && write.wanted.expires_at_ms != 0
         && !is_lww
         && context.routes.supports(Feature::RetainedValues)
         && must_be_retained(versions, write, &stays);
-    let is_expiring_set = write.context.is_none() && is_new_value && write.wanted.expires_at_ms != 0 && !is_versioned;
     // Without a majority, a delete cannot tell a Paxos write in doubt from an acknowledged one. In a cart it removes only
     // what it has seen.
     let is_majority_delete = is_majority && policy.conflicts != Conflicts::Merge;
@@ -481,6 +486,11 @@ fn staying(siblings: &[Version], write: &WriteRef<'_>) -> SmallVec<[Dot; 4]> {
         write.own.is_some_and(|own| own == dot || before_own(own))
     };
     siblings.iter().map(|version| version.dot).filter(|dot| !context.covers(*dot) && !is_own(*dot)).collect()
+}
+
+fn has_partial_replica(routes: &dyn Routes, partition: u16) -> bool {
+    let complete = routes.standing(partition).whole.trailing_ones() as usize;
+    complete < routes.owners(partition).len() && !bugs::SET_BESIDE_PARTIAL_IS_PURGED.is_on()
 }
 
 /// The purge time of the versions that a write replaces.

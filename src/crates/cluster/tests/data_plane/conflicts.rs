@@ -84,6 +84,21 @@ fn a_write_is_not_refused_for_a_complete_replica_that_does_not_answer() {
     }
 }
 
+/// The absent replica may have the only copy of a Paxos write, which would return after the purge (rule E9).
+#[test]
+fn a_set_beside_a_partial_replica_has_no_purge_time() {
+    assert_holds_but_for(&["set-beside-partial-is-purged"], || {
+        let (mut world, _) = with_one_copy_left();
+        world.set_up(2, false);
+        let expires_at_ms = START_MS + 100_000;
+        world.put(0, b"k", &WriteOptions { value: Some(b"new"), expires_at_ms, ..WriteOptions::default() });
+        world.settle();
+        let object = world.owned(0, b"k");
+        let set = object.siblings().iter().find(|version| version.expires_at_ms == expires_at_ms);
+        set.expect("the SET is stored").ends_at_ms == 0
+    });
+}
+
 #[test]
 fn a_removed_member_of_an_older_version_gets_no_report() {
     // Node 0 coordinates its write, and node 3 forwards it.
