@@ -4,9 +4,11 @@
 //! renames. One client of each node creates, deletes and expires keys, one at a time. Their order is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use annulus::limits::CUT_WITHIN;
 use annulus_backup_format::contents::BackedUpKey;
+use annulus_cluster::placement::route::Routes;
 use annulus_rdb::Value;
 
 use crate::checkers::Violation;
@@ -24,6 +26,8 @@ const DOCUMENTS: u64 = 4;
 const TRANSACTION_CLIENTS: usize = 3;
 /// A client without a connection tries again after this time.
 const RECONNECT: Instant = 50 * MILLISECOND;
+const SET: &str = "SET # 1";
+const EXPIRING_SET: &str = "SET # gone PX 40";
 
 /// A command of a client that creates and removes keys.
 struct Write {
@@ -32,6 +36,8 @@ struct Write {
     key: usize,
     began: Instant,
     acknowledged: Option<Instant>,
+    /// Its command, with `#` for the key.
+    form: &'static str,
 }
 
 #[derive(Default)]
@@ -83,10 +89,11 @@ impl BackupWorkload {
         let removes = !worker.keys.is_empty() && random.below(5) < 2;
         let key = if removes { worker.keys.swap_remove(random.index(worker.keys.len())) } else { writes.len() };
         worker.write = Some(writes.len());
-        writes.push(Write { node, key, began: now, acknowledged: None });
         let forms: &[&str] =
-            if removes { &["DEL #", "SET # gone PX 40", "PEXPIRE # 40"] } else { &["SET # 1", "INCR #", "HSET # f 1"] };
-        random.pick(forms).replace('#', &format!("key:{key}"))
+            if removes { &["DEL #", EXPIRING_SET, "PEXPIRE # 40"] } else { &[SET, "INCR #", "HSET # f 1"] };
+        let form = *random.pick(forms);
+        writes.push(Write { node, key, began: now, acknowledged: None, form });
+        form.replace('#', &format!("key:{key}"))
     }
 
     /// Describes the first guarantee that a backup breaks.
@@ -219,18 +226,40 @@ impl World {
     }
 
     pub(in crate::nodes) fn on_backup_client_reply(&mut self, number: usize, is_error: bool) {
-        let BackupWorkload { workers, writes, .. } = self.backups.workload.as_mut().expect("the clients have begun");
-        let worker = &mut workers[number];
+        let mut workload = self.backups.workload.take().expect("the clients have begun");
+        let worker = &mut workload.workers[number];
         worker.missing_replies -= 1;
         self.tally.requests += 1;
         self.tally.acknowledged += u64::from(!is_error);
         if let Some(position) = worker.write.take()
             && !is_error
         {
-            writes[position].acknowledged = Some(self.now);
-            if writes[position].key == position {
+            let replaces_set = workload.writes[workload.writes[position].key].form == SET;
+            let write = &mut workload.writes[position];
+            if write.form == EXPIRING_SET && replaces_set && self.lacks_strict_quorum(write) {
+                self.tally.sloppy_runs = 1;
+            } else {
+                write.acknowledged = Some(self.now);
+            }
+            if write.key == position {
                 worker.keys.push(position);
             }
         }
+        self.backups.workload = Some(workload);
+    }
+
+    /// Whether the write's node knows one replica of the key to be partial, and another one to be down. It then accepts a
+    /// SET as with a sloppy quorum, and an earlier SET that only the absent replica has may outlive it (rule S16).
+    fn lacks_strict_quorum(&self, write: &Write) -> bool {
+        let Some(process) = self.machines[write.node].serving() else { return false };
+        if self.shape.uses_primary_quorums {
+            return false;
+        }
+        let routes = Arc::clone(&process.view.get().routes);
+        let partition = self.partition_of(&format!("key:{}", write.key));
+        let replicas = routes.owners(partition);
+        let (complete, partial): (Vec<_>, Vec<_>) =
+            replicas.iter().copied().partition(|replica| routes.is_complete_replica(partition, *replica));
+        !partial.is_empty() && complete.iter().any(|replica| !routes.is_up(*replica))
     }
 }
