@@ -34,6 +34,8 @@ const SINCE_VERSION: u16 = USERS_SINCE_VERSION;
 /// The leader has [`WORKERS`] threads for each of at most so many uploading members.
 const UPLOADERS_MAX: usize = 4;
 const TICK: Duration = Duration::from_millis(250);
+/// Members that start together connect within this time. Before that, each would take itself for the leader.
+const START_DELAY: Duration = Duration::from_secs(3);
 /// The store's runs are listed this often.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// A run that has failed is repeated after this time, or after `backup-every`.
@@ -60,7 +62,11 @@ pub(crate) fn start(node: &Arc<Node>) {
 }
 
 fn keep_schedule(node: &Node, target: &Target) {
-    let (mut looked, mut not_before) = (None::<Instant>, Instant::now());
+    let mut looked = None::<Instant>;
+    let mut not_before = Instant::now();
+    if node.config.cluster.is_some() {
+        not_before += START_DELAY;
+    }
     let mut newest = None;
     let mut chain = None;
     let mut last_end = Instant::now();

@@ -153,7 +153,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// Calls `round` for each round, after the first run has stored all keys.
+    /// Calls `round` for each round, once the schedule has stored all keys and a first delta.
     fn measure(
         context: &Context,
         setup: &Setup,
@@ -175,7 +175,7 @@ impl Scene {
         setup.flags.extend(["--backup-to", place, "--backup-every", every].iter().chain(flags));
         let server = Server::start(context.programs, &setup, &data)?;
         let mut scene = Self { server, store, changed_keys: keys(context) / KEYS_PER_CHANGED };
-        scene.wait_for_other_runs_than(Runs::default())?;
+        scene.wait_for_delta()?;
         (1..=context.options.rounds).try_for_each(|number| round(&mut scene, number))?;
         scene.server.stop().and_then(|()| remove(context.scratch))
     }
