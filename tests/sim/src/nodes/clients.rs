@@ -411,7 +411,7 @@ impl World {
             }
             Purpose::Probe => {}
             Purpose::Backup => self.backups.on_reply(reply),
-            Purpose::BackupClient(number) => self.on_backup_client_reply(number, is_error),
+            Purpose::BackupClient(number) => self.on_backup_client_reply(number, reply),
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),

@@ -26,6 +26,9 @@ const DOCUMENTS: u64 = 4;
 const TRANSACTION_CLIENTS: usize = 3;
 /// A client without a connection tries again after this time.
 const RECONNECT: Instant = 50 * MILLISECOND;
+const HALF_DONE: &[u8] =
+    b"-INDOUBT some keys of this command were written, others were refused: read before retrying. \
+                           Refused with: MISCONF";
 const SET: &str = "SET # 1";
 const EXPIRING_SET: &str = "SET # gone PX 40";
 
@@ -60,13 +63,19 @@ pub(super) struct BackupWorkload {
     /// From this time on, the next client sends the run's one FLUSHALL.
     flush_at: Option<Instant>,
     has_flushed: bool,
+    /// The client that awaits the reply to that FLUSHALL.
+    flusher: Option<usize>,
+    /// A standalone node has answered that only some of its cores have carried it out. So the store itself breaks the
+    /// invariants of the transactions.
+    is_half_flushed: bool,
 }
 
 impl BackupWorkload {
-    fn next_transaction(&mut self, now: Instant) -> String {
+    fn next_transaction(&mut self, number: usize, now: Instant) -> String {
         let random = &mut self.random;
         if self.flush_at.take_if(|at| *at <= now).is_some() {
             self.has_flushed = true;
+            self.flusher = Some(number);
             return "FLUSHALL".to_owned();
         }
         match random.below(3) {
@@ -99,6 +108,9 @@ impl BackupWorkload {
     /// Describes the first guarantee that a backup breaks.
     pub(super) fn check(&self, keys: &[BackedUpKey], began: Instant) -> Result<(), String> {
         let keys: Keys<'_> = keys.iter().map(|key| (&key.key[..], &key.siblings[0])).collect();
+        if self.is_half_flushed {
+            return check_no_duplicates(&keys);
+        }
         let is_flushed = self.has_flushed && !keys.keys().any(|name| name.starts_with(b"stage:"));
         check_transactions(&keys, is_flushed)?;
         if self.has_flushed { Ok(()) } else { self.check_order(&keys, began) }
@@ -143,6 +155,32 @@ impl BackupWorkload {
 /// The value and the expiry of each key.
 type Keys<'a> = BTreeMap<&'a [u8], &'a (Value, u64)>;
 
+/// What still holds after some cores have deleted their keys.
+fn check_no_duplicates(keys: &Keys<'_>) -> Result<(), String> {
+    let jobs = jobs_in(keys);
+    if BTreeSet::from_iter(&jobs).len() != jobs.len() {
+        return Err("a job is in the stages twice".to_owned());
+    }
+    match (0..DOCUMENTS).find(|document| names_of(keys, *document) > 1) {
+        Some(document) => Err(format!("document {document} has both names")),
+        None => Ok(()),
+    }
+}
+
+fn jobs_in<'k>(keys: &Keys<'k>) -> Vec<&'k Vec<u8>> {
+    let mut jobs = Vec::new();
+    for stage in 0..STAGES {
+        if let Some((Value::List(elements), _)) = keys.get(format!("stage:{stage}").as_bytes()) {
+            jobs.extend(elements);
+        }
+    }
+    jobs
+}
+
+fn names_of(keys: &Keys<'_>, document: u64) -> usize {
+    ["draft", "final"].iter().filter(|name| keys.contains_key(format!("{name}:{document}").as_bytes())).count()
+}
+
 fn check_transactions(keys: &Keys<'_>, is_flushed: bool) -> Result<(), String> {
     let value = |name: String| keys.get(name.as_bytes()).map(|(value, _)| value);
     let balance = |account| match value(format!("account:{account}")) {
@@ -153,17 +191,12 @@ fn check_transactions(keys: &Keys<'_>, is_flushed: bool) -> Result<(), String> {
     if total != if is_flushed { 0 } else { BALANCE * ACCOUNTS as i64 } {
         return Err(format!("the accounts have {total}"));
     }
-    let mut jobs = Vec::new();
-    for stage in 0..STAGES {
-        if let Some(Value::List(elements)) = value(format!("stage:{stage}")) {
-            jobs.extend(elements);
-        }
-    }
+    let jobs = jobs_in(keys);
     let distinct = BTreeSet::from_iter(&jobs).len();
     if !is_flushed && (jobs.len() != distinct || distinct as u64 != JOBS) {
         return Err(format!("the stages have {} jobs, of which {distinct} differ", jobs.len()));
     }
-    let names = |document| ["draft", "final"].iter().filter(|it| value(format!("{it}:{document}")).is_some()).count();
+    let names = |document| names_of(keys, document);
     match (0..DOCUMENTS).find(|document| names(*document) != usize::from(!is_flushed)) {
         Some(document) => Err(format!("document {document} has {} names", names(document))),
         None => Ok(()),
@@ -192,6 +225,8 @@ impl World {
             think_time: *random.pick(&[10, 30]) * MILLISECOND,
             flush_at: random.one_in(8).then(|| self.now + random.below(self.shape.duration)),
             has_flushed: false,
+            flusher: None,
+            is_half_flushed: false,
             random,
         });
         (0..count).for_each(|worker| self.after(0, Event::BackupClient(worker)));
@@ -210,13 +245,17 @@ impl World {
             let node = if is_bound { number } else { workload.random.index(self.shape.machines) };
             worker.client = self.is_active_member(node).then(|| self.add_visitor(node).0);
             worker.missing_replies = 0;
+            workload.flusher.take_if(|flusher| *flusher == number);
         }
         let mut pause = RECONNECT;
         if let Some(client) = worker.client {
             pause = workload.random.waiting(workload.think_time);
             if worker.missing_replies == 0 {
-                let command =
-                    if is_bound { workload.next_write(number, self.now) } else { workload.next_transaction(self.now) };
+                let command = if is_bound {
+                    workload.next_write(number, self.now)
+                } else {
+                    workload.next_transaction(number, self.now)
+                };
                 workload.workers[number].missing_replies = command.split(';').count();
                 self.send_command(client, &command, Purpose::BackupClient(number));
             }
@@ -225,8 +264,12 @@ impl World {
         self.after(1 + pause, Event::BackupClient(number));
     }
 
-    pub(in crate::nodes) fn on_backup_client_reply(&mut self, number: usize, is_error: bool) {
+    pub(in crate::nodes) fn on_backup_client_reply(&mut self, number: usize, reply: &[u8]) {
         let mut workload = self.backups.workload.take().expect("the clients have begun");
+        let is_error = reply.starts_with(b"-");
+        if workload.flusher.take_if(|flusher| *flusher == number).is_some() {
+            workload.is_half_flushed = self.shape.machines == 1 && reply.starts_with(HALF_DONE);
+        }
         let worker = &mut workload.workers[number];
         worker.missing_replies -= 1;
         self.tally.requests += 1;
