@@ -351,6 +351,8 @@ pub(crate) static CASES: &[Case] = &[
     logarithmic("XREADGROUP GROUP g bob COUNT $two STREAMS @stream >"),
     linear("XREADGROUP GROUP g ann COUNT $batch STREAMS @stream @small-stream 0 >"),
     logarithmic("XACK @stream g 1 $half $count"),
+    logarithmic("XACKDEL @stream g ACKED IDS 3 1 $half $count"),
+    logarithmic("XDELEX @stream DELREF IDS 3 1 $half $count"),
     logarithmic("XPENDING @stream g"),
     linear("XPENDING @stream g - + $count ann").check(Strings),
     logarithmic("XCLAIM @stream g bob 0 $half $count FORCE"),

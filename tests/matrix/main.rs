@@ -47,7 +47,7 @@ fn is_full_run() -> bool {
 }
 
 fn seed() -> u64 {
-    std::env::var("ANNULUS_SEED").map_or(1, |seed| seed.parse().expect("ANNULUS_SEED is a number"))
+    std::env::var("ANNULUS_SEED").map_or(2, |seed| seed.parse().expect("ANNULUS_SEED is a number"))
 }
 
 fn run_all(cells: &[Cell], mirrors: &[Mirror]) -> Vec<Outcome> {

@@ -9,6 +9,7 @@
 //! | ST4 | XREADGROUP moves the cursor and adds the pending entries in one write. | A crash loses a message. |
 //! | ST5 | A blocked XREAD resolves `$` once. A write wakes all XREAD clients, and the first waiter of each group. | The entries between two attempts are skipped. |
 
+mod blocks;
 mod budget;
 mod claim;
 mod entries;
@@ -18,6 +19,7 @@ mod info;
 mod lag;
 mod pending;
 pub(crate) mod read;
+mod references;
 pub(crate) mod transfer;
 mod trim;
 
@@ -41,7 +43,8 @@ const VARIES: &str = "Depends on subcommand.";
 pub(crate) static ROWS: &[Row] = rows! { Stream:
     "xadd" -5 (1 1 1) [WRITE DENYOOM FAST] "5.0.0"
         => data(entries::xadd, Exact,
-            "key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]", ONE,
+            "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
+             field value [field value ...]", ONE,
             "Appends an entry to a stream, and returns its id.")
         .access(RW | UPDATE).tips(&["nondeterministic_output"]);
     "xlen" 2 (1 1 1) [READONLY FAST] "5.0.0"
@@ -61,8 +64,12 @@ pub(crate) static ROWS: &[Row] = rows! { Stream:
     "xdel" -3 (1 1 1) [WRITE FAST] "5.0.0"
         => data(entries::xdel, Exact, "key id [id ...]", EACH, "Removes entries from a stream.")
         .access(RW | DELETE);
+    "xdelex" -5 (1 1 1) [WRITE FAST] "8.2.0"
+        => data(references::xdelex, Exact, "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", EACH,
+            "Removes entries from a stream, and says what has become of each.")
+        .access(RW | DELETE);
     "xtrim" -4 (1 1 1) [WRITE] "5.0.0"
-        => data(trim::xtrim, Exact, "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]", RANGE,
+        => data(trim::xtrim, Exact, "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]", RANGE,
             "Removes the oldest entries of a stream.")
         .access(RW | DELETE).tips(&["nondeterministic_output"]);
     "xsetid" -3 (1 1 1) [WRITE DENYOOM FAST] "5.0.0"
@@ -79,6 +86,10 @@ pub(crate) static ROWS: &[Row] = rows! { Stream:
     "xack" -4 (1 1 1) [WRITE FAST] "5.0.0"
         => data(pending::xack, Exact, "key group id [id ...]", EACH, "Acknowledges pending entries.")
         .access(RW | UPDATE);
+    "xackdel" -6 (1 1 1) [WRITE FAST] "8.2.0"
+        => data(references::xackdel, Exact, "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", EACH,
+            "Acknowledges pending entries, and removes them from the stream.")
+        .access(RW | UPDATE | DELETE);
     "xpending" -3 (1 1 1) [READONLY] "5.0.0"
         => data(pending::xpending, Exact, "key group [[IDLE min-idle-time] start-id end-id count [consumer]]", EACH,
             "Counts or lists the pending entries of a group.")

@@ -80,7 +80,7 @@ refusals! {
     /// INCREX.
     BOUNDED_COUNTERS: "an increment has no bounds and no expiry"; "use INCRBY and EXPIRE in a script";
     /// Redis 8's further commands on streams.
-    STREAM_EXTENSIONS: "streams have the features of Redis 7.2"; "use XACK, XDEL and XCLAIM, in a MULTI or a script";
+    STREAM_EXTENSIONS: "streams have the features of Redis 8.2"; "use XADD with your own ids, and XCLAIM";
     /// CLUSTERSCAN.
     SLOT_SCANS: "a cursor names no slot"; "use SCAN";
     /// COMMANDLOG.

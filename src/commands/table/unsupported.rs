@@ -47,9 +47,7 @@ pub(super) static STRING: &[Row] = rows! { String:
 };
 
 pub(super) static STREAM: &[Row] = rows! { Stream:
-    "xackdel" -6 (1 1 1) [WRITE FAST] "8.2.0" => refused(STREAM_EXTENSIONS);
     "xcfgset" -2 (1 1 1) [WRITE FAST] "8.6.0" => refused(STREAM_EXTENSIONS);
-    "xdelex" -5 (1 1 1) [WRITE FAST] "8.2.0" => refused(STREAM_EXTENSIONS);
     "xidmprecord" 5 (1 1 1) [WRITE DENYOOM FAST] "8.6.2" => refused(STREAM_EXTENSIONS);
     "xnack" -7 (1 1 1) [WRITE FAST] "8.8.0" => refused(STREAM_EXTENSIONS);
 };

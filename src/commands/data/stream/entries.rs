@@ -7,7 +7,7 @@ use annulus_object::value::Element;
 use annulus_object::value::stream::{Edits, Entry, Prefix, Record, StreamId};
 use annulus_object::value::tree::Missing;
 
-use super::trim::{Trim, check_freed_pages};
+use super::trim::{Trim, Trimmed, check_freed_pages};
 use super::{apply, apply_with, count, edit, ids, integer, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
@@ -103,10 +103,7 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     let mut header = stream.header()?;
     let id = options.id.above(header.last_id, call.scope.now_ms)?;
-    let trimmed = options.trim.ranks(stream, Some(id), call.scope.collections.stream_block_entries)?;
-    if !trimmed.is_empty() {
-        check_freed_pages(call, trimmed.clone())?;
-    }
+    let trimmed = options.trim.plan(stream, Some(id), call.scope.collections.stream_block_entries)?;
     header.last_id = id;
     header.entries_added = header.entries_added.saturating_add(1);
 
@@ -115,18 +112,41 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
     let entry_bytes = records.len();
     Record::Header(header).encode(&mut records);
     let new = [Element::bare(&records[..entry_bytes]), Element::bare(&records[entry_bytes..])];
-    match edit(call, entry_bytes + Element::OVERHEAD_BYTES)? {
-        Editor::Paged(tree) => tree.append_entry(new, trimmed.clone())?,
+    let has_trimmed = match trimmed {
+        Trimmed::Ranks(ranks) => {
+            append(call, new, ranks.clone())?;
+            !ranks.is_empty()
+        }
+        Trimmed::Records { mut edits, entries, includes_added } => {
+            if !includes_added {
+                edits.put(Record::Entry(Entry::of(new[0])));
+            }
+            edits.put(Record::Header(header));
+            apply(call, &edits)?;
+            entries > 0 || includes_added
+        }
+    };
+    call.notify("xadd", true);
+    call.notify("xtrim", has_trimmed);
+    ids::write(&mut call.reply, id)
+}
+
+/// Appends an entry and the new header, and removes the oldest entries.
+#[inline]
+fn append(call: &mut Call<'_>, new: [Element<'_>; 2], trimmed: Range<usize>) -> Result<(), Stop> {
+    if !trimmed.is_empty() {
+        check_freed_pages(call, trimmed.clone())?;
+    }
+    match edit(call, new[0].label.len() + Element::OVERHEAD_BYTES)? {
+        Editor::Paged(tree) => tree.append_entry(new, trimmed)?,
         Editor::Packed(mut packed) => {
             packed.splice(End::Back.positions(1, packed.view().len()), new.iter().copied());
             if !trimmed.is_empty() {
-                packed.remove_range(trimmed.clone());
+                packed.remove_range(trimmed);
             }
         }
     }
-    call.notify("xadd", true);
-    call.notify("xtrim", !trimmed.is_empty());
-    ids::write(&mut call.reply, id)
+    Ok(())
 }
 
 pub(super) fn xlen(call: &mut Call<'_>) -> Result<(), Stop> {

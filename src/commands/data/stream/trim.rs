@@ -1,19 +1,20 @@
 //! XTRIM, and the options that it shares with XADD. A leaf that is removed whole is not read.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::Elements;
-use annulus_object::value::stream::{Stream, StreamId};
+use annulus_object::value::stream::{Edits, Entry, Group, Pending, Prefix, Record, Stream, StreamId};
+use annulus_object::value::tree::Missing;
 
-use super::{edit, ids, integer};
+use super::references::References;
+use super::{apply, blocks, both, edit, ids, integer};
 use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::draft::Source;
-use crate::commands::elements::is;
+use crate::commands::elements::{End, is};
 
-/// As a node of Redis, a block of large entries has about this size.
-const BLOCK_BYTES: usize = 4096;
 /// Without LIMIT, `~` removes at most so many times `stream-node-max-entries`.
 const DEFAULT_LIMIT_BLOCKS: usize = 100;
 /// An upper bound of the bytes that a freed page adds to the redo log.
@@ -31,6 +32,18 @@ pub(super) struct Trim {
     /// It removes only whole blocks, so that few appends change the first leaf.
     is_approximate: bool,
     limit: Option<usize>,
+    references: Option<References>,
+}
+
+/// What a trim removes. That may include the entry which XADD appends.
+pub(super) enum Trimmed {
+    Ranks(Range<usize>),
+    /// Groups refer to some of the oldest entries, so the records are removed one by one.
+    Records {
+        edits: Edits,
+        entries: usize,
+        includes_added: bool,
+    },
 }
 
 fn not_negative(text: &[u8], error: &'static str) -> Result<usize, Stop> {
@@ -41,6 +54,13 @@ impl Trim {
     /// Takes one option, and returns the arguments behind it; `None` if they begin with none of its own.
     #[inline]
     pub(super) fn parse_option<'a>(&mut self, args: Args<'a>) -> Result<Option<Args<'a>>, Stop> {
+        if self.references.is_none()
+            && let [word, rest @ ..] = args
+            && let Some(references) = References::parse(word)
+        {
+            self.references = Some(references);
+            return Ok(Some(rest));
+        }
         let [name, first, rest @ ..] = args else { return Ok(None) };
         if is(name, "LIMIT") {
             self.limit = Some(not_negative(first, "ERR The LIMIT argument must be >= 0.")?);
@@ -74,14 +94,74 @@ impl Trim {
         }
     }
 
-    /// The ranks to remove, once the entry `added` is appended.
+    /// What to remove, once the entry `added` is appended.
     #[inline]
-    pub(super) fn ranks(
+    pub(super) fn plan(&self, stream: Stream<'_>, added: Option<StreamId>, block_max: usize) -> Result<Trimmed, Stop> {
+        let ranks = self.ranks(stream, added, block_max)?;
+        if ranks.is_empty() || self.references.unwrap_or_default() == References::Keep {
+            return Ok(Trimmed::Ranks(ranks));
+        }
+        Ok(self.plan_beside_groups(stream, added, ranks)?)
+    }
+
+    #[cold]
+    fn plan_beside_groups(
         &self,
         stream: Stream<'_>,
         added: Option<StreamId>,
-        block_max: usize,
-    ) -> Result<Range<usize>, Stop> {
+        ranks: Range<usize>,
+    ) -> Result<Trimmed, Missing> {
+        let groups = stream.groups()?;
+        let entries = stream.entries()?;
+        let skips_pending = self.references == Some(References::Respect);
+        // The entries that may go. Under MAXLEN a later entry goes in place of a pending one.
+        let mut candidates = ranks.clone();
+        if skips_pending {
+            if matches!(self.threshold, Some(Threshold::MaxLength(_))) {
+                candidates.end = entries.end + usize::from(added.is_some());
+            }
+            let read_by_all = groups.iter().map(|group| group.last_delivered_id).min().unwrap_or(StreamId::MAX);
+            if added.is_none_or(|id| id > read_by_all) {
+                candidates.end = candidates.end.min(stream.entries_after(read_by_all)?.start);
+            }
+        }
+        let oldest = ranks.start..ranks.end.min(candidates.end);
+        if pending_among(stream, &groups, oldest.start..oldest.end.min(entries.end))?.is_empty() {
+            return Ok(Trimmed::Ranks(oldest));
+        }
+        let mut edits = Edits::default();
+        let mut removed = 0;
+        let mut left = candidates.start..candidates.end.min(entries.end);
+        // Ranges of doubling length need few pages if few entries are pending, and few fetches otherwise.
+        let mut step = ranks.len();
+        while removed < ranks.len() && !left.is_empty() {
+            let chunk = End::Front.take(step, left.clone());
+            left.start = chunk.end;
+            step = step.saturating_mul(2);
+            let pending = pending_among(stream, &groups, chunk.clone())?;
+            let pending_ids: BTreeSet<_> = pending.iter().map(|pending| pending.id).collect();
+            let free = stream.elements().range(chunk)?.map(Entry::of);
+            let free = free.filter(|entry| !skips_pending || !pending_ids.contains(&entry.id));
+            let mut removed_ids = BTreeSet::new();
+            for entry in free.take(ranks.len() - removed) {
+                edits.remove(Record::Entry(entry));
+                removed_ids.insert(entry.id);
+            }
+            removed += removed_ids.len();
+            for pending in pending.into_iter().filter(|pending| removed_ids.contains(&pending.id)) {
+                edits.remove_pending(pending);
+            }
+        }
+        Ok(Trimmed::Records {
+            edits,
+            entries: removed,
+            includes_added: removed < ranks.len() && candidates.end > entries.end,
+        })
+    }
+
+    /// The ranks to remove if no group refers to them.
+    #[inline]
+    fn ranks(&self, stream: Stream<'_>, added: Option<StreamId>, block_max: usize) -> Result<Range<usize>, Stop> {
         let Some(threshold) = self.threshold else { return Ok(0..0) };
         let entries = stream.entries()?;
         let length = entries.len() + usize::from(added.is_some());
@@ -97,16 +177,28 @@ impl Trim {
                 Some(0) => count,
                 limit => count.min(limit.unwrap_or(DEFAULT_LIMIT_BLOCKS * block_max)),
             };
-            if (1..length).contains(&count) {
-                let oldest_bytes = stream.elements().at(entries.start)?.label.len();
-                let block = (BLOCK_BYTES / oldest_bytes.max(1)).min(block_max).max(1);
-                // Blocks count from the first entry that the stream ever had.
-                let removed = stream.header()?.entries_added.saturating_sub(entries.len() as u64) as usize;
-                count = count.saturating_sub((removed % block + count) % block);
+            // As in Redis, a trim that looks at references is exact.
+            if (1..length).contains(&count) && self.references.unwrap_or_default() == References::Keep {
+                count = blocks::in_whole_blocks(stream, entries.clone(), count, block_max)?;
             }
         }
         Ok(entries.start..entries.start + count)
     }
+}
+
+/// The pending entries of all groups whose ids lie among those of some entries.
+fn pending_among<'s>(
+    stream: Stream<'s>,
+    groups: &[Group<'s>],
+    entries: Range<usize>,
+) -> Result<Vec<Pending<'s>>, Missing> {
+    if entries.is_empty() || groups.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (first, last) = both(stream.id_at(entries.start), stream.id_at(entries.end - 1))?;
+    let of_group =
+        |group: &Group<'s>| stream.pending_at(stream.ranks_of_ids(&Prefix::pending(group.name), first..=last)?);
+    Ok(Missing::collect(groups.iter().map(of_group))?.concat())
 }
 
 /// Fails if the root could not list all pages that a removal frees.
@@ -128,12 +220,18 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), Stop> {
     while !options.is_empty() {
         options = trim.parse_option(options)?.ok_or(SYNTAX_ERROR)?;
     }
-    if trim.threshold.is_none() && trim.limit == Some(0) {
+    if trim.threshold.is_none() && trim.limit.is_none_or(|limit| limit == 0) {
         return Err("ERR syntax error, XTRIM must be called with a trimming strategy".into());
     }
     trim.check()?;
     let stream = call.key.stream()?;
-    let ranks = trim.ranks(stream, None, call.scope.collections.stream_block_entries)?;
+    let ranks = match trim.plan(stream, None, call.scope.collections.stream_block_entries)? {
+        Trimmed::Ranks(ranks) => ranks,
+        Trimmed::Records { edits, entries, .. } => {
+            apply(call, &edits)?;
+            return call.reply.integer(entries);
+        }
+    };
     if mutated(Mutation::EmptyStreamVanishes) && ranks == stream.entries()? {
         call.key.delete();
     } else if !ranks.is_empty() {
