@@ -86,7 +86,9 @@ fn entry(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
 
 fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
     if let Some(several) = row.several_keys().filter(|several| several.layout == KeyLayout::Streams) {
-        return stream_key_specification(out, protocol, row, several.first_key(row) - 1);
+        write::set_header(out, protocol, 1);
+        // The keys are the first half of the arguments behind STREAMS.
+        return keyword_specification(out, protocol, row.access, ("STREAMS", several.first_key(row) - 1), (-1, 2));
     }
     // The argument that counts the keys behind it, and the step between them.
     let counted = match row.several_keys().map(|several| several.layout) {
@@ -94,7 +96,9 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
         Some(KeyLayout::CountedPairs) => Some((1, 2)),
         _ => (row.route == table::Route::Script).then_some((2, 1)),
     };
-    write::set_header(out, protocol, usize::from(row.keys.is_some()) + usize::from(counted.is_some()));
+    let stores = row.several_keys().is_some_and(|several| several.layout == KeyLayout::StoreOption);
+    let keywords: &[&str] = if stores && row.group == table::Group::Geo { &["STORE", "STOREDIST"] } else { &[] };
+    write::set_header(out, protocol, usize::from(row.keys.is_some()) + usize::from(counted.is_some()) + keywords.len());
     let mut write_one = |access: u32, index: i64, kind: &str, fields: &[(&str, i64)]| {
         write::map_header(out, protocol, 3);
         bulk(out, "flags");
@@ -114,24 +118,33 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
         let access = if row.keys.is_some() { access::RO | access::ACCESS } else { row.access };
         write_one(access, index, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]);
     }
+    for keyword in keywords {
+        let start = usize::from(row.arity.unsigned_abs());
+        keyword_specification(out, protocol, access::OW | access::UPDATE, (keyword, start), (0, 0));
+    }
 }
 
-/// The keys follow the word STREAMS, which is at `start` or later.
-fn stream_key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row, start: usize) {
-    write::set_header(out, protocol, 1);
+/// The keys behind a keyword, which is searched from the argument `start` on.
+fn keyword_specification(
+    out: &mut Vec<u8>,
+    protocol: Protocol,
+    flags: u32,
+    (keyword, start): (&str, usize),
+    (last, limit): (i64, i64),
+) {
     write::map_header(out, protocol, 3);
     bulk(out, "flags");
-    statuses(out, protocol, table::names(row.access, access::NAMES));
+    statuses(out, protocol, table::names(flags, access::NAMES));
     bulk(out, "begin_search");
     write::map_header(out, protocol, 2);
     field(out, "type", "keyword");
     bulk(out, "spec");
     write::map_header(out, protocol, 2);
-    field(out, "keyword", "STREAMS");
+    field(out, "keyword", keyword);
     bulk(out, "startfrom");
     write::integer(out, start as i64);
     bulk(out, "find_keys");
-    specification(out, protocol, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
+    specification(out, protocol, "range", &[("lastkey", last), ("keystep", 1), ("limit", limit)]);
 }
 
 fn specification(out: &mut Vec<u8>, protocol: Protocol, kind: &str, fields: &[(&str, i64)]) {

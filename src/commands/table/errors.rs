@@ -8,8 +8,25 @@ use super::{Refusal, Row, Service};
 /// Longest quotation of a name, and of all arguments together before the last one's quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
+/// The commands of Redis' modules, by their prefixes, and what to use instead.
+const MODULES: [(&str, &str); 7] = [
+    ("JSON.", "type for JSON; store the document as a string, or its fields in a hash"),
+    ("BF.", "Bloom filters; use a set, or SETBIT and GETBIT in a script"),
+    ("CF.", "cuckoo filters; use a set"),
+    ("CMS.", "count-min sketches; use HINCRBY"),
+    ("TOPK.", "top-k sketches; use a sorted set"),
+    ("TS.", "time series type; use a stream or a sorted set"),
+    ("FT.", "search indexes; keep your own index in a sorted set"),
+];
+
 /// `ERR unknown command 'x', with args beginning with: 'a' 'b' `; the arguments are those after the name.
 pub fn unknown_command<'a>(out: &mut Vec<u8>, name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) {
+    let prefix = name.split_inclusive(|byte| *byte == b'.').next().unwrap_or_default();
+    if let Some((_, refusal)) = MODULES.iter().find(|(known, _)| prefix.eq_ignore_ascii_case(known.as_bytes())) {
+        // Libraries that probe for a module look for these first words.
+        let name = cut(name, QUOTED_BYTES_MAX);
+        return error(out, &[b"ERR unknown command '", name, b"': Annulus has no ", refusal.as_bytes()]);
+    }
     let mut quoted = Vec::with_capacity(QUOTED_BYTES_MAX + 8);
     for argument in arguments {
         if quoted.len() >= QUOTED_BYTES_MAX {
@@ -31,9 +48,10 @@ pub fn unknown_subcommand(out: &mut Vec<u8>, container: &Row, subcommand: &[u8])
     error(out, &[b"ERR unknown subcommand '", subcommand, b"'. Try ", container.as_bytes(), b" HELP."]);
 }
 
-/// `ERR wrong number of arguments for 'get' command`
+/// `ERR wrong number of arguments for 'get' command`. Such an EXEC also ends its transaction.
 pub fn wrong_arity(out: &mut Vec<u8>, row: &Row) {
-    error(out, &[b"ERR wrong number of arguments for '", row.name.as_bytes(), b"' command"]);
+    let start: &[u8] = if row.name == "exec" { b"EXECABORT Transaction discarded because of: " } else { b"ERR " };
+    error(out, &[start, b"wrong number of arguments for '", row.name.as_bytes(), b"' command"]);
 }
 
 /// The refusal of a row that is not served: `ERR INCR is not served by Annulus: why; instead`.

@@ -12,6 +12,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
+use super::acceptors::has_majority;
 use super::batch::{Missing, run_handler};
 use super::key_queue::{Blocked, KeyQueues, Mode, Position, Waiting};
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
@@ -245,7 +246,14 @@ impl<D: Disk> Execution<D> {
         // Only a Paxos round writes a collection (rule G1).
         let is_blind =
             |change: &Change| *change == Change::None || access == Access::Overwrite && change.collection().is_none();
-        let Some(change) = run_handler(core, request, &mut Unloaded, 0, out).ok().filter(is_blind) else {
+        let change = run_handler(core, request, &mut Unloaded, 0, out).ok().filter(is_blind);
+        // A SET with an expiry in the past publishes `del` only if the key exists, which a round finds out.
+        let needs_round = |change: &Change| {
+            matches!(change, Change::Delete | Change::SetAndDelete)
+                && core.collections.events.is_on()
+                && has_majority(core, request.target())
+        };
+        let Some(change) = change.filter(|change| !needs_round(change)) else {
             out.truncate(reply_start);
             core.start_timing();
             return None;
