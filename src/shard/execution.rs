@@ -22,6 +22,7 @@ mod doubt;
 pub(super) mod engine_key;
 pub(super) mod escalation;
 mod executor;
+mod field_timers;
 mod flushall;
 mod folds;
 mod growth;
@@ -121,6 +122,7 @@ pub use engine_key::Fetched;
 pub(super) struct Observers {
     purge: Purge,
     folds: Folds,
+    field_timers: field_timers::FieldTimers,
     intents: stored_intents::StoredIntents,
     pub(super) waiters: Waiters,
     pub(super) watches: Watches,
@@ -146,6 +148,9 @@ impl Observers {
             self.purge.on_store(key, object);
             self.folds.on_store(key, object);
             self.intents.on_store(key, object);
+        }
+        if self.field_timers.is_on() {
+            self.field_timers.on_applied(key, write);
         }
         if self.has_interest {
             self.waiters.on_write(key.hash);
@@ -487,6 +492,7 @@ impl<D: Disk> Execution<D> {
         self.transactions.tick_redo(self.store.engine_mut());
         self.tick_folds(core);
         self.tick_removals(core);
+        self.tick_field_timers(core);
         self.reread_watched(core);
         self.observers.intents.tick(core.now_us(), self.store.engine());
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);

@@ -47,6 +47,7 @@ impl<D: Disk> Shard<D> {
         if core.collections.events.classes != classes.in_force() {
             core.collections.events = core.notifier.new_log(classes.in_force());
             self.execution.select_removals(classes.in_force());
+            self.execution.switch_field_timers(core, classes.in_force().has(EventClasses::HASH));
             if core.number == 0 {
                 tracing::info!(%classes, "notify-keyspace-events has a new value");
             }

@@ -160,3 +160,29 @@ fn every_write_command_has_a_case() {
         writes.map(|row| row.name).filter(|name| !covered.contains(name) && !name.starts_with("dyn.")).collect();
     assert!(missing.is_empty(), "notifications.txt lacks {missing:?}");
 }
+
+/// One hash has its expiry from before the events were on. Nobody writes either hash again.
+fn expect_hexpired_of_small_hashes(mut client: Client, mut subscriber: Client) {
+    let expire_field = |client: &mut Client, key: &str| {
+        client.words(&format!("HSET {key} phone on tablet on"));
+        assert_eq!(client.words(&format!("HPEXPIRE {key} 500 FIELDS 1 phone")).to_string(), "*[:1]");
+    };
+    subscriber.words("SUBSCRIBE __keyevent@0__:hexpired");
+    expire_field(&mut client, "early");
+    client.words("CONFIG SET notify-keyspace-events Eh").expect_ok();
+    expire_field(&mut client, "late");
+    let keys = [(); 2].map(|()| subscriber.read_reply().expect("an event in time").items()[2].bytes().to_vec());
+    assert_eq!(BTreeSet::from(keys), [b"early".to_vec(), b"late".to_vec()].into());
+    assert_eq!(client.words("HGETALL late").to_string(), r#"*["tablet", "on"]"#);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_expired_field_of_a_small_hash_needs_no_write_for_its_event() {
+    let directory = Directory::new("events-fields");
+    let node = Options::new(&directory.path().join("node")).start();
+    expect_hexpired_of_small_hashes(node.client(), node.client());
+    let port = free_ports_for(3);
+    let _cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);
+    expect_hexpired_of_small_hashes(Client::connect(port), Client::connect(port + 100));
+}

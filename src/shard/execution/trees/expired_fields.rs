@@ -1,8 +1,9 @@
-//! Removes the expired fields of a large hash in the background (rule H2). The sweeper finds the earliest expiry in the
-//! root, and queues one batch after the other until that lies in the future.
+//! Removes the expired fields of a hash in the background (rule H2). The sweeper finds the earliest expiry in the root of a
+//! large one, and queues one batch after the other until that lies in the future. `field_timers` queues those of small hashes.
 //!
 //! Invariant: a batch removes only fields that no read shows, so any replica may run it at any time.
 
+use annulus_object::value::CollectionType::Hash;
 use annulus_object::value::tree::Missing;
 
 use crate::commands::call::{NotLoaded, Stop};
@@ -38,7 +39,10 @@ pub(in crate::shard::execution) fn remove_expired_fields(
 }
 
 fn try_remove(draft: &mut Draft<'_>, passed_ms: u64) -> Result<usize, Stop> {
-    let Some(Content::Tree(_)) = draft.content()? else { return Ok(0) };
+    if !matches!(draft.content()?, Some(Content::Tree(_))) {
+        let is_due = draft.collection(Hash)?.has_expired_fields(passed_ms);
+        return if is_due { draft.finish_field_edits(passed_ms, usize::MAX) } else { Ok(0) };
+    }
     match removable(draft.tree().expect("it was just opened"), passed_ms)? {
         0 => Ok(0),
         most => draft.finish_field_edits(passed_ms, most),

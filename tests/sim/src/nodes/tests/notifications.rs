@@ -225,21 +225,23 @@ fn expired_fields_are_announced_when_they_are_removed() {
     let subscriber = listen(&mut world, 1, "h");
     world.ask(client, "HPEXPIRE small 100 FIELDS 1 f");
     world.ask(client, "HPEXPIRE large 100 FIELDS 1 f");
-    world.run_to_count(Metric::FieldsSwept, 0).unwrap();
+    world.run_to_count(Metric::FieldsSwept, 1).unwrap();
     world.run_for(SECOND);
     world.ask(client, "HSET small g 2");
     assert_eq!(
         heard(&mut world, subscriber),
-        ["hexpire small", "hexpire large", "hexpired large", "hexpired small", "hset small"]
+        ["hexpire small", "hexpire large", "hexpired small", "hexpired large", "hset small"]
     );
     for write in
         ["HSET small f 1", "HSETNX small f 1", "HSETEX small FIELDS 1 f 1", "HINCRBY small f 1", "HDEL small f"]
     {
         world.ask(client, "HSETEX small PX 100 FIELDS 1 f 1");
-        world.run_for(SECOND);
-        heard(&mut world, subscriber);
+        // The write may come before or after the field's timer.
+        world.run_for(100 * MILLISECOND);
         world.ask(client, write);
-        assert_eq!(heard(&mut world, subscriber)[0], "hexpired small", "{write}");
+        world.run_for(6 * SECOND);
+        let events = heard(&mut world, subscriber);
+        assert_eq!(events.iter().filter(|event| *event == "hexpired small").count(), 1, "{write}: {events:?}");
     }
 }
 
