@@ -4,6 +4,9 @@
 //! master, by rendezvous hashing of its IP address (Thaler and Ravishankar, 1998). The answer changes only when that
 //! node is lost or demoted, or a node with a higher score appears: redis-py drops its connections on every change.
 //!
+//! The name [`QUEUES_NAME`] is the exception: all its clients get the same master. Transactions on the same keys then share
+//! their batches on one node, and do not compete for locks.
+//!
 //! A node that cannot serve names none, so that the client asks the next. It also closes the connections of the hosts
 //! of Sentinel clients (`clients::close_idle`), as Redis Sentinel kills the clients of a former master. It knows these
 //! hosts because they have asked it, or because the node that they asked has sent it a referral.
@@ -14,7 +17,7 @@
 
 use std::cmp::Reverse;
 use std::hash::Hasher;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
@@ -34,6 +37,9 @@ use crate::node::view::topology;
 /// The master name in Redis' manual, which many programs use.
 const USUAL_NAME: &str = "mymaster";
 
+/// The master name whose clients all get the same node.
+const QUEUES_NAME: &str = "queues";
+
 /// The channel on which a new master is announced.
 pub const SWITCHED: &[u8] = b"+switch-master";
 
@@ -50,15 +56,18 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
     let view = node.view.get();
     let local = context.client.local;
     let describe = |member: &MemberView| instance(node, &view, member, local);
-    let chosen = master(&view, context.runtime.sentinel_master, context.client.peer.ip());
-    let Some((chosen, master)) = chosen.and_then(|member| Some((member.node, describe(member)?))) else {
+    let master_of = |name: &str| {
+        let member = master_named(&view, context.runtime.sentinel_master, name, context.client.peer.ip())?;
+        Some((member.node, describe(member)?))
+    };
+    // Every master name means this cluster.
+    let asked = args.get(2).map(|name| String::from_utf8_lossy(name).into_owned()).unwrap_or_default();
+    let Some((chosen, master)) = master_of(&asked) else {
         return write_no_master(command, context, args, &view);
     };
     let all_but = |except| living(&view).filter(|member| member.node != except).filter_map(describe).collect();
     let others: Vec<Instance> = all_but(chosen);
     let out = &mut *context.out;
-    // Every master name means this cluster.
-    let asked = args.get(2).map(|name| String::from_utf8_lossy(name).into_owned()).unwrap_or_default();
     match command {
         Command::SentinelGetMasterAddrByName => {
             writer::array_header(out, 2);
@@ -67,9 +76,9 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         }
         Command::SentinelMaster => write_master(out, protocol, (&master, &asked), others.len()),
         Command::SentinelMasters => {
-            let names = names(node);
-            writer::array_header(out, names.len());
-            names.into_iter().for_each(|name| write_master(out, protocol, (&master, name), others.len()));
+            let masters: Vec<_> = names(node).into_iter().filter_map(|name| Some((master_of(name)?.1, name))).collect();
+            writer::array_header(out, masters.len());
+            masters.iter().for_each(|(master, name)| write_master(out, protocol, (master, name), others.len()));
         }
         Command::SentinelReplicas | Command::SentinelSlaves => write_others(out, protocol, &others, "slave"),
         Command::SentinelSentinels => write_others(out, protocol, &all_but(view.own), "sentinel"),
@@ -113,8 +122,21 @@ fn write_no_master(command: Command, context: &mut SessionCommand<'_>, args: Arg
     }
 }
 
-/// The master of the clients on a host; `None` if this node cannot serve, or knows no node that does.
-pub(crate) fn master(view: &ClusterView, preferred: SentinelMaster, host: IpAddr) -> Option<&MemberView> {
+/// The master of a name for the clients on a host; `None` if this node cannot serve, or knows no node that does.
+pub(crate) fn master_named<'v>(
+    view: &'v ClusterView,
+    preferred: SentinelMaster,
+    name: &str,
+    host: IpAddr,
+) -> Option<&'v MemberView> {
+    if name == QUEUES_NAME {
+        master(view, SentinelMaster::Any, Ipv4Addr::UNSPECIFIED.into())
+    } else {
+        master(view, preferred, host)
+    }
+}
+
+fn master(view: &ClusterView, preferred: SentinelMaster, host: IpAddr) -> Option<&MemberView> {
     let own_zone = view.member(view.own).map(|own| own.zone);
     let rank = |member: &&MemberView| {
         let is_own = preferred == SentinelMaster::Own && member.node == view.own;
@@ -143,47 +165,54 @@ pub(crate) fn may_switch(before: &ClusterView, view: &ClusterView) -> bool {
     candidates(before) != candidates(view)
 }
 
-/// The `+switch-master` messages that send a client from the member `old` to its master.
-pub(crate) fn switched_from(
+/// The `+switch-master` messages that send a client to its masters. `old_master` gives the one that it has had for a name.
+pub(crate) fn switched_from<'v>(
     node: &Node,
     view: &ClusterView,
     preferred: SentinelMaster,
-    old: &MemberView,
+    old_master: impl Fn(&str) -> Option<&'v MemberView>,
     client: &ClientState,
 ) -> Vec<String> {
-    switch_messages(node, view, old, master(view, preferred, client.peer.ip()), client.local)
+    let message = |name| {
+        let new = master_named(view, preferred, name, client.peer.ip())?;
+        switch_message(node, view, name, (old_master(name)?, new), client.local)
+    };
+    names(node).into_iter().filter_map(message).collect()
 }
 
 /// The `+switch-master` messages about a lost member under `sentinel-master = "self"`, for a client connected to
 /// `local`.
 pub fn switched(node: &Node, view: &ClusterView, lost: &MemberView, local: SocketAddr) -> Vec<String> {
-    switch_messages(node, view, lost, master(view, SentinelMaster::Own, local.ip()), local)
+    let message = |name| {
+        let new = master_named(view, SentinelMaster::Own, name, local.ip())?;
+        switch_message(node, view, name, (lost, new), local)
+    };
+    names(node).into_iter().filter_map(message).collect()
 }
 
-/// One message per master name, with the old and the new address. There are none unless a majority is reachable,
-/// because this node may be the partitioned one.
-fn switch_messages(
+/// The message with a name's old and new address. There is none unless a majority is reachable, because this node may be
+/// the partitioned one.
+fn switch_message(
     node: &Node,
     view: &ClusterView,
-    old: &MemberView,
-    new: Option<&MemberView>,
+    name: &str,
+    (old, new): (&MemberView, &MemberView),
     local: SocketAddr,
-) -> Vec<String> {
+) -> Option<String> {
     let answering = view.active().filter(|member| member.is_up).count();
-    let new = new.filter(|new| new.node != old.node).and_then(|new| instance(node, view, new, local));
-    match (instance(node, view, old, local), new) {
-        (Some(old), Some(new)) if 2 * answering > view.active().count() => {
-            let text = |name| format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port);
-            names(node).into_iter().map(text).collect()
-        }
-        _ => Vec::new(),
+    if new.node == old.node || 2 * answering <= view.active().count() {
+        return None;
     }
+    let old = instance(node, view, old, local)?;
+    let new = instance(node, view, new, local)?;
+    Some(format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port))
 }
 
-/// The master's names: the cluster's, and the usual one.
-fn names(node: &Node) -> Vec<&str> {
+/// The master's names: the cluster's, the usual one, and that for job queues.
+pub(crate) fn names(node: &Node) -> Vec<&str> {
+    let fixed = [USUAL_NAME, QUEUES_NAME];
     let own_name = node.config.cluster.as_ref().map(|cluster| cluster.name.as_str());
-    own_name.filter(|name| *name != USUAL_NAME).into_iter().chain([USUAL_NAME]).collect()
+    own_name.filter(|name| !fixed.contains(name)).into_iter().chain(fixed).collect()
 }
 
 /// A member's address and id, for a client connected to `local`.
@@ -265,6 +294,25 @@ mod tests {
         let in_zone = shares(&masters(1, 0, SentinelMaster::Zone));
         assert!(in_zone[0] > 400 && in_zone[1] > 400 && in_zone[2..] == [0; 3], "{in_zone:?}");
         assert_eq!(shares(&masters(2, 0, SentinelMaster::Own)), [0, 1000, 0, 0, 0]);
+    }
+
+    #[test]
+    fn all_clients_of_queues_get_one_master_from_every_node() {
+        let master = |own, down, preferred, host: u32| {
+            let members: Vec<_> =
+                (1..=5).map(|number| example::member(number, 1, Role::Active, number != down)).collect();
+            let view = example::view(own, 1, 64, 3, &members);
+            master_named(&view, preferred, QUEUES_NAME, IpAddr::V4(host.into())).unwrap().node.raw() as u8
+        };
+        let first = master(1, 0, SentinelMaster::Any, 0);
+        let survivors = || (1..=5).filter(|own| *own != first);
+        let second = master(survivors().next().unwrap(), first, SentinelMaster::Any, 0);
+        assert_ne!(first, second);
+        for (own, host) in survivors().zip(0x0a01_0000..) {
+            for preferred in [SentinelMaster::Any, SentinelMaster::Zone, SentinelMaster::Own] {
+                assert_eq!([master(own, 0, preferred, host), master(own, first, preferred, host)], [first, second]);
+            }
+        }
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Clients {
     /// Publishes Redis Sentinel's failover event to its subscribers: a member is lost, and which node to use instead.
     /// All of them get it, because a node of another version or setting may have named the lost member.
     pub fn tell_of_lost(&mut self, core: &mut Core, lost: &MemberView) {
-        self.publish_switch(core, |_| Some(lost));
+        self.publish_switch(core, |_, _| Some(lost));
     }
 
     /// Publishes that event to the subscribers whose master has changed for another reason since the view `before`:
@@ -73,21 +73,22 @@ impl Clients {
         let preferred = core.runtime.sentinel_master;
         if sentinel::may_switch(before, &view) {
             let is_lost = |node| view.member(node).is_some_and(|now| !now.is_up && now.role == Role::Active);
-            self.publish_switch(core, |host| {
-                sentinel::master(before, preferred, host).filter(|old| !is_lost(old.node))
+            self.publish_switch(core, |name, host| {
+                sentinel::master_named(before, preferred, name, host).filter(|old| !is_lost(old.node))
             });
         }
     }
 
-    /// Sends each subscriber of `+switch-master` from the member that `old_master` gives for its host to its master.
-    fn publish_switch<'a>(&mut self, core: &mut Core, old_master: impl Fn(IpAddr) -> Option<&'a MemberView>) {
+    /// Sends each subscriber of `+switch-master` from the member that `old_master` gives for a name and its host to that
+    /// name's master.
+    fn publish_switch<'a>(&mut self, core: &mut Core, old_master: impl Fn(&str, IpAddr) -> Option<&'a MemberView>) {
         let mut slow = Vec::new();
         let preferred = core.runtime.sentinel_master;
         let watched = Message { is_sharded: false, channel: sentinel::SWITCHED, payload: b"" };
         for (kind, name, clients) in core.listeners.of(watched) {
             for &index in clients {
                 let client = &self.sessions.get_mut(index).requester.client;
-                let Some(old) = old_master(client.peer.ip()) else { continue };
+                let old = |name: &str| old_master(name, client.peer.ip());
                 for text in sentinel::switched_from(&core.node, &core.cluster.view, preferred, old, client) {
                     let message = Message { payload: text.as_bytes(), ..watched };
                     self.push_message(core, index, message, (kind, name), &mut slow);

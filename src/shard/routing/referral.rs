@@ -14,25 +14,32 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// Records that the client has asked for its master, on this node and on that one.
-    pub(super) fn refer_sentinel_client(&mut self) {
+    /// Records that the client has asked for the master of a name, or of all names: on this node, and on those masters.
+    pub(super) fn refer_sentinel_client(&mut self, name: Option<&[u8]>) {
         let core = &*self.core;
         let client = &mut self.requester.client;
         let view = &core.cluster.view;
         let host = client.peer.ip();
         let now_ms = core.now.unix_ms;
-        let Some(master) = sentinel::master(view, core.runtime.sentinel_master, host) else { return };
-        let is_recent = |(node, at_ms)| node == master.node && now_ms.abs_diff(at_ms) < limits::REFERRAL_EVERY_MS;
+        let name = name.map(String::from_utf8_lossy);
+        let names = name.as_deref().map_or_else(|| sentinel::names(&core.node), |name| vec![name]);
+        let master_of = |name| sentinel::master_named(view, core.runtime.sentinel_master, name, host);
+        let mut masters: Vec<_> = names.into_iter().filter_map(master_of).collect();
+        masters.dedup_by_key(|master| master.node);
+        let Some(first) = masters.first() else { return };
+        let is_recent = |(node, at_ms)| node == first.node && now_ms.abs_diff(at_ms) < limits::REFERRAL_EVERY_MS;
         if client.last_referral.is_some_and(is_recent) {
             return;
         }
-        client.last_referral = Some((master.node, now_ms));
+        client.last_referral = Some((first.node, now_ms));
         core.node.health.note_sentinel_client(host);
-        let understands = master.announced.as_ref().is_some_and(|announced| announced.version >= HEALTH_SINCE_VERSION);
-        if master.node != view.own && understands {
-            let mut message = Vec::new();
-            write_referral(&mut message, host);
-            self.links.send(core, PeerCore { node: master.node, core: 0 }, master.address, Channel::Control, &message);
+        let mut message = Vec::new();
+        write_referral(&mut message, host);
+        for master in masters.into_iter().filter(|master| master.node != view.own) {
+            if master.announced.as_ref().is_some_and(|announced| announced.version >= HEALTH_SINCE_VERSION) {
+                let peer = PeerCore { node: master.node, core: 0 };
+                self.links.send(core, peer, master.address, Channel::Control, &message);
+            }
         }
     }
 }

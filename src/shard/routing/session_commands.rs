@@ -24,7 +24,7 @@ impl<D: Disk> Dispatch<'_, D> {
         match command {
             Command::Info => figures::publish(self.core, self.execution, self.links),
             Command::SentinelGetMasterAddrByName | Command::SentinelMaster | Command::SentinelMasters => {
-                self.refer_sentinel_client();
+                self.refer_sentinel_client(args.get(2).copied());
             }
             Command::Monitor => self.core.set_monitor(self.requester.index, &mut self.requester.client, true),
             Command::Reset => {

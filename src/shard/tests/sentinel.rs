@@ -16,14 +16,18 @@ fn port(node: usize, asked: usize) -> usize {
     if node == asked { 7379 } else { 7379 + 100 * node }
 }
 
-/// Subscribes at `node`, publishes the view that `change` leads to, and returns the texts of the messages.
+/// Subscribes at `node`, publishes the view that `change` leads to, and returns the texts of the messages for `mymaster`.
 fn heard(fleet: &mut Fleet, node: usize, change: impl FnOnce(&mut Fleet)) -> Vec<String> {
     let watcher = fleet.nodes[node].connect(0);
     fleet.ask((node, watcher), "SUBSCRIBE +switch-master");
     change(fleet);
     fleet.publish();
     fleet.settle();
-    fleet.nodes[node].replies(watcher).iter().map(|message| message.rsplit('|').nth(1).unwrap().to_owned()).collect()
+    let messages = fleet.nodes[node].replies(watcher);
+    let texts = messages.iter().map(|message| message.rsplit('|').nth(1).unwrap().to_owned());
+    let (queues, usual): (Vec<_>, Vec<_>) = texts.partition(|text| text.starts_with("queues "));
+    assert!(queues.len() <= 1, "{queues:?}");
+    usual
 }
 
 fn switch(old: usize, new: usize, asked: usize) -> String {
