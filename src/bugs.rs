@@ -74,7 +74,23 @@ pub(crate) const DELTA_FORGETS_INTENTS: Bug = Bug::new("delta-forgets-intents");
 /// A delta asks one replica for its changes, and misses a write that only another has listed.
 pub(crate) const DELTA_LISTS_ONE_REPLICA: Bug = Bug::new("delta-lists-one-replica");
 
+/// An optimistic lock votes without comparing its key with what the batch has read.
+pub(crate) const OPTIMISTIC_LOCK_NOT_CHECKED: Bug = Bug::new("optimistic-lock-not-checked");
+
+/// A batch with optimistic locks validates its reads while it still locks the keys that it writes.
+pub(crate) const READS_VOTE_BEFORE_LAST_LOCK: Bug = Bug::new("reads-vote-before-last-lock");
+
+/// An optimistic lock of a key that is only read accepts a later write of the same value.
+pub(crate) const READ_VALIDATED_BY_VALUE: Bug = Bug::new("read-validated-by-value");
+
+/// Beside optimistic locks, the delete of an absent cart is validated and released before the last key is locked.
+pub(crate) const ABSENT_DELETE_VOTES_EARLY: Bug = Bug::new("absent-delete-votes-early");
+
 const ALL: &[Bug] = &[
+    READ_VALIDATED_BY_VALUE,
+    ABSENT_DELETE_VOTES_EARLY,
+    OPTIMISTIC_LOCK_NOT_CHECKED,
+    READS_VOTE_BEFORE_LAST_LOCK,
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
     UNCONFIRMED_VIEW_IS_READ,

@@ -116,10 +116,11 @@ pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
-/// Keys that one transaction names, and keys that it touches beside those. A batch with so many takes no further
-/// transaction.
-pub(crate) const TRANSACTION_KEYS_MAX: usize = 10_000;
-/// Bytes of the values that one transaction writes. A large collection counts with its redo log.
+/// A batch with so many keys takes no further transaction, and under `auto` a MULTI with more runs key by key.
+pub(crate) const BATCH_KEYS_MAX: usize = 10_000;
+/// The memory that a transaction takes for each of its keys, beside the name and a value of 1 KiB or more.
+pub(crate) const TRANSACTION_KEY_BYTES: usize = 3 << 10;
+/// A transaction may write values of so many bytes without reserving memory for them.
 pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;
 /// Bytes of the changes, or of the replies, at which a batch takes no further transaction.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;

@@ -377,6 +377,13 @@ impl<D: Disk> Shard<D> {
         self.execution.worker.arguments_max = arguments_max;
     }
 
+    /// Lets a transaction's locks be optimistic beyond so many keys, and its scripts pause after so many short passes.
+    #[cfg(feature = "testing")]
+    pub fn limit_small_transactions(&mut self, leased_keys: usize, short_passes: u32) {
+        self.execution.transactions.thresholds.leased_keys = leased_keys;
+        self.execution.transactions.thresholds.short_passes = short_passes;
+    }
+
     /// Lowers the sibling limit, so that a few deferred writes reach it.
     #[cfg(feature = "testing")]
     pub fn limit_siblings(&mut self, siblings_max: usize) {

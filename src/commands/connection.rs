@@ -8,6 +8,7 @@ pub mod consistency;
 pub(crate) mod failed_setup;
 pub mod messages;
 pub(crate) mod pause;
+pub(crate) mod subscriber_counts;
 pub(crate) mod tracking;
 pub mod transactions;
 

@@ -3,9 +3,12 @@
 //!
 //! This module runs transactions on copies of their keys. `shard::execution::transaction` locks and commits those.
 
+mod allowance;
 mod key_table;
+mod keyless;
 mod layers;
 mod listings;
+mod lookups;
 mod multi_call;
 mod runner;
 #[cfg(test)]
@@ -26,8 +29,11 @@ use super::table::{Route, Row};
 use super::{Args, keys, scripts, several_keys};
 use crate::node::shared::event_queue::Events;
 
+pub(crate) use allowance::Allowance;
+pub(crate) use listings::{KeyOrder, KeyQuery, Listing};
+pub(crate) use lookups::{Finding, Lookup};
 pub(crate) use multi_call::{MultiCall, MultiHandler};
-pub(crate) use workspace::{KeyResult, KeyUse, LockedKey, Needs, Workspace};
+pub(crate) use workspace::{KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Workspace};
 
 /// The ways in which a command can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,6 +137,11 @@ impl Transaction {
             is_traced: false,
             is_pop: false,
         }
+    }
+
+    /// Whether the keys that it names fit into memory. Otherwise it is refused without a lock.
+    pub(crate) fn fits(&self, allowance: Allowance) -> bool {
+        allowance.fits_keys(self.keys.iter().map(|name| Allowance::key_bytes(name)).sum())
     }
 
     /// Whether the coordinator holds back the connection's later transactions, until this one has run key by key.

@@ -226,6 +226,9 @@ impl Driver {
             most =
                 most.min(if self.disk.helper().is_gentle() { limits::GENTLE_SLEEP } else { limits::BACKGROUND_SLEEP });
         }
+        if let Some(worker) = &self.worker {
+            most = most.min(worker.sleep_at_most());
+        }
         let has_work = self.transport.take_has_more() || self.background.has_results() || !self.handovers.is_empty();
         if most == Duration::ZERO || has_work {
             return Wait::No;

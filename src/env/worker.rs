@@ -2,11 +2,16 @@
 
 use std::sync::mpsc;
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
 
 use crate::shard::LongJob;
 
+/// The shortest sleep of a core that waits for its thread.
+const SLEEP_MIN: Duration = Duration::from_micros(50);
+
 pub(super) enum WorkerThread {
-    Running(JoinHandle<LongJob>),
+    /// It has started at this time.
+    Running(JoinHandle<LongJob>, Instant),
     /// The system has refused a thread, so the command has run on the core.
     Done(LongJob),
 }
@@ -25,7 +30,7 @@ impl WorkerThread {
         match thread {
             Ok(thread) => {
                 sender.send(command).expect("the thread waits for it");
-                Self::Running(thread)
+                Self::Running(thread, Instant::now())
             }
             Err(error) => {
                 tracing::warn!(%error, "no thread for a long command, so it holds its core: raise `ulimit -u`");
@@ -35,13 +40,21 @@ impl WorkerThread {
         }
     }
 
+    /// How long the core may sleep. A script that pauses for each key makes many short runs, which a long sleep would delay.
+    pub(super) fn sleep_at_most(&self) -> Duration {
+        match self {
+            Self::Running(_, started) => SLEEP_MIN.max(started.elapsed() / 4),
+            Self::Done(_) => Duration::ZERO,
+        }
+    }
+
     pub(super) fn is_finished(&self) -> bool {
-        !matches!(self, Self::Running(thread) if !thread.is_finished())
+        !matches!(self, Self::Running(thread, _) if !thread.is_finished())
     }
 
     pub(super) fn join(self) -> LongJob {
         match self {
-            Self::Running(thread) => thread.join().expect("a panic ends the process"),
+            Self::Running(thread, _) => thread.join().expect("a panic ends the process"),
             Self::Done(command) => command,
         }
     }

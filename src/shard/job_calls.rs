@@ -58,8 +58,8 @@ impl<D: Disk> Shard<D> {
                 Call::Operate { request, replies } => self.operate_for_job(request, replies),
                 Call::EndRecording { trace, spans } => spans.send(self.core.tracer.end(trace)),
                 Call::Reply { to, reply } => self.reply(to, &reply),
-                Call::ScriptKeys { token, keys } => {
-                    self.execution.transactions.on_listing(token, keys.map_err(ErrorReply::into_bytes));
+                Call::Found { token, finding } => {
+                    self.execution.transactions.on_finding(token, finding.map_err(ErrorReply::into_bytes));
                 }
             }
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::core::Core;
 use crate::commands::client_state::ClientState;
+use crate::commands::connection::subscriber_counts::{SubscriberCounts, SubscriberQuery};
 use crate::commands::glob;
 use crate::commands::messages::{self, Message, Subscriptions};
 use crate::node::shared::subscriptions::{Kind, Name};
@@ -29,6 +30,11 @@ impl Listeners {
             if message.is_sharded { Default::default() } else { self.clients[Kind::Pattern as usize].iter() };
         let matching = patterns.filter(move |(pattern, _)| glob::matches(pattern, message.channel));
         exact.into_iter().chain(matching.map(|(pattern, clients)| (Kind::Pattern, &**pattern, clients)))
+    }
+
+    /// This core's answer to a subcommand of PUBSUB.
+    pub(super) fn select(&self, query: &SubscriberQuery) -> SubscriberCounts {
+        query.select(&self.clients[query.kind() as usize], BTreeSet::len)
     }
 
     /// True when no client has subscribed to anything.

@@ -8,6 +8,7 @@ use super::execution::request::{Reply, ReplyTo, Request};
 use super::execution::{Answers, backup};
 use super::routing::snapshots;
 use super::routing::traces::RunningTrace;
+use crate::commands::connection::subscriber_counts::SubscriberQuery;
 use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
 impl<D: Disk> Shard<D> {
@@ -34,6 +35,10 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::Events) => events::report(),
                 Ok(Question::Resources) => resources::report(node, core.now.unix_ms),
                 Ok(Question::Key) => return execution.inspect(core, request.args[2], to, out),
+                Ok(Question::Subscribers { kind, has_names }) => {
+                    let query = SubscriberQuery::decode(kind, has_names, request.args[2]);
+                    Report::Subscribers(query.on_node(node.audience.all_names()).into_iter().collect())
+                }
                 Ok(Question::Hints) => backup::report_hints(core, execution.engine()),
                 Ok(Question::ConfirmCut { cut }) => backup::confirm_cut(core, cut),
                 Ok(Question::RenewCut { cut, released }) => backup::renew_cut(core, cut, released),

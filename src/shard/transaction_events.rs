@@ -10,9 +10,12 @@ use super::execution::escalation::{Escalated, FIRST_TICKET};
 use super::execution::request::ReplyTo;
 use super::execution::transaction::TransactionEvent;
 use super::execution::waiters::Waiter;
-use super::routing::script_listing::list_for_script;
+use super::figures;
+use super::routing::script_lookup::look_up;
 use super::routing::signal::{Signal, SignalKind};
 use crate::commands::Args;
+use crate::commands::info::InfoSource;
+use crate::commands::transaction::{Finding, Lookup};
 
 /// The arguments of a PUBLISH, with its name.
 const MESSAGE_ARGUMENTS: usize = 3;
@@ -27,9 +30,21 @@ impl<D: Disk> Shard<D> {
             TransactionEvent::Ended { ticket, ending, timeline } => {
                 self.routing.rounds.on_transaction_ended(ticket, ending, timeline);
             }
-            TransactionEvent::List { token, database, pattern } => {
-                let job = list_for_script(self.core.jobs.io(), token, database, pattern);
-                self.core.jobs.spawn("script listing", job);
+            TransactionEvent::LookUp { token, lookup: Lookup::Info(sections) } => {
+                figures::publish(&mut self.core, &self.execution, &self.links);
+                let core = &self.core;
+                let source = InfoSource {
+                    node: &core.node,
+                    core: core.number,
+                    runtime: &core.runtime,
+                    now_ms: core.now.unix_ms,
+                };
+                let text = source.text(&sections.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                self.execution.transactions.on_finding(token, Ok(Finding::Info(sections, text)));
+            }
+            TransactionEvent::LookUp { token, lookup } => {
+                let job = look_up(self.core.jobs.io(), token, lookup);
+                self.core.jobs.spawn("script lookup", job);
             }
         }
     }

@@ -2,6 +2,7 @@
 //! one of them everywhere.
 
 use crate::relayed_cluster::Cluster;
+use std::collections::BTreeSet;
 use support::resp::{Client, Reply};
 use support::wait_until;
 
@@ -66,4 +67,36 @@ fn every_node_of_a_cluster_has_all_databases() {
     client.words("FLUSHDB").expect_ok();
     assert!(client.words("GET key-7").is_null());
     wait_sizes(&cluster, [0, 0]);
+}
+
+/// The keys of a whole SCAN, and its number of calls.
+fn scan(client: &mut Client, count: usize) -> (BTreeSet<Vec<u8>>, usize) {
+    let mut keys = BTreeSet::new();
+    let mut cursor = "0".to_owned();
+    for calls in 1..10_000 {
+        let reply = client.words(&format!("SCAN {cursor} COUNT {count}"));
+        let [next, page] = reply.items() else { panic!("no page: {reply}") };
+        keys.extend(page.items().iter().map(|key| key.bytes().to_vec()));
+        cursor = String::from_utf8_lossy(next.bytes()).into_owned();
+        if cursor == "0" {
+            return (keys, calls);
+        }
+    }
+    panic!("the SCAN does not end");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_small_database_takes_one_scan_beside_a_large_one() {
+    let cluster = Cluster::start("small-database", 5);
+    cluster.wait_members(&[0, 1, 2, 3, 4], 5, 5);
+    let [mut large, mut small] = [0, 3].map(|database| select(&cluster, 0, database));
+    let pairs: String = (0..5000).map(|number| format!(" key-{number} 1")).collect();
+    large.words(&format!("MSET{pairs}")).expect_ok();
+    small.words("MSET a 1 b 2 c 3").expect_ok();
+    assert_eq!(scan(&mut small, 10), ([b"a", b"b", b"c"].map(|key| key.to_vec()).into(), 1));
+    assert_eq!(scan(&mut large, 100).0.len(), 5000);
+    small.words("FLUSHDB").expect_ok();
+    assert_eq!(scan(&mut small, 10), (BTreeSet::new(), 1));
+    assert_eq!(scan(&mut large, 1000).0.len(), 5000);
 }

@@ -3,6 +3,8 @@
 use crate::relayed_cluster::Cluster;
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
+use support::directory::Directory;
+use support::node::Options;
 use support::resp::{Client, Reply, encode};
 use support::wait_until;
 
@@ -120,4 +122,37 @@ fn a_burst_reaches_a_subscriber_on_another_node_whole() {
     let (mut publisher, mut subscriber) = (cluster.client(0), Subscriber::new(&cluster, 1).client);
     assert_burst_arrives(&mut publisher, &mut subscriber, 100_000, 200);
     assert_burst_arrives(&mut publisher, &mut subscriber, 200, 1_000_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn pubsub_counts_the_subscribers_of_all_nodes_that_answer() {
+    let mut cluster = Cluster::start("subscriber-counts", NODES);
+    cluster.wait_members(&[0, 1, 2], NODES, NODES);
+    let _subscribers = [1, 2, 2].map(|node| Subscriber::new(&cluster, node));
+    let mut patterns = [1, 2].map(|node| cluster.client(node));
+    patterns.iter_mut().for_each(|client| drop(client.words("PSUBSCRIBE n*")));
+    let mut asker = cluster.client(0);
+    let counts = |asker: &mut Client| asker.words("PUBSUB NUMSUB numbers other").to_string();
+    wait_until("all nodes are asked", || counts(&mut asker) == r#"*["numbers", :3, "other", :0]"#);
+    assert_eq!(asker.words("PUBSUB CHANNELS n*").to_string(), r#"*["numbers"]"#);
+    assert_eq!(asker.words("PUBSUB NUMPAT"), Reply::Integer(1), "both clients have the same pattern");
+    let script =
+        b"local n = 0 for i = 1, 200 do n = n + redis.call('pubsub', 'numsub', 'c' .. i, 'numbers')[4] end return n";
+    assert_eq!(asker.command(&[b"EVAL", script, b"0"]), Reply::Integer(600));
+    let publish = b"return redis.call('publish', 'numbers', 1)";
+    assert_eq!(cluster.client(2).command(&[b"EVAL", publish, b"0"]), Reply::Integer(3));
+    cluster.kill(2);
+    wait_until("the dead node adds nothing", || counts(&mut asker) == r#"*["numbers", :1, "other", :0]"#);
+}
+
+#[test]
+fn the_port_of_a_core_counts_only_its_own_subscribers() {
+    let directory = Directory::new("core-subscribers");
+    let node = Options::new(directory.path()).cores(2).durability("memory").start();
+    let mut subscriber = Client::connect(node.core_port(1));
+    subscriber.words("SUBSCRIBE room");
+    let count = |mut client: Client| client.words("PUBSUB NUMSUB room").items()[1].integer();
+    assert_eq!([0, 1].map(|core| count(Client::connect(node.core_port(core)))), [0, 1]);
+    assert_eq!(count(node.client()), 1);
 }

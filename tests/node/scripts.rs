@@ -7,6 +7,8 @@ use support::directory::Directory;
 use support::node::Options;
 use support::resp::{Client, encode};
 
+use crate::relayed_cluster::Cluster;
+
 fn eval(client: &mut Client, source: &str) -> String {
     client.command(&[b"EVAL", source.as_bytes(), b"0"]).to_string()
 }
@@ -61,4 +63,45 @@ fn scripts_count_in_the_memory_limit() {
     support::wait_until("the sources are counted", || info(&mut client, "used_memory") > before + (1 << 20));
     let bytes = info(&mut client, "used_memory_lua");
     assert!((1 << 20..=3 << 20).contains(&bytes), "{bytes}");
+}
+
+const FILL: &str = "for i = 1, 15000 do redis.call('set', 'job:' .. i, i) end";
+/// It deletes those keys page by page, as the clean-up scripts of job queues and caches do.
+const SCAN_AND_DELETE: &str = "local cursor, deleted = '0', 0 repeat \
+    local page = redis.call('scan', cursor, 'match', 'job:*', 'count', 1000) cursor = page[1] \
+    if #page[2] > 0 then deleted = deleted + redis.call('del', unpack(page[2])) end \
+    until cursor == '0' return deleted";
+
+fn fill_and_delete(client: &mut Client) {
+    client.set_timeout(Duration::from_secs(120));
+    client.words("CONFIG SET busy-reply-threshold 60000").expect_ok();
+    assert_eq!(eval(client, FILL), "$-1");
+    assert_eq!(client.words("EXISTS job:1 job:7500 job:15000").integer(), 3);
+    assert_eq!(eval(client, SCAN_AND_DELETE), ":15000");
+    assert_eq!(client.words("KEYS *").items().len(), 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_script_touches_more_keys_than_a_batch_takes() {
+    let directory = Directory::new("large-script");
+    let node = Options::new(directory.path()).cores(2).start();
+    fill_and_delete(&mut node.client());
+    let cluster = Cluster::start("large-script-cluster", 3);
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    fill_and_delete(&mut cluster.client(0));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_script_beyond_the_memory_limit_changes_nothing() {
+    let directory = Directory::new("huge-script");
+    let node = Options::new(directory.path()).cores(2).argument("--memory-limit").argument("64mb").start();
+    let mut client = node.client();
+    client.words("CONFIG SET busy-reply-threshold 60000").expect_ok();
+    for source in ["for i = 1, 1e6 do redis.call('set', i, 1) end", "redis.call('set', 1, 1) return ('x'):rep(2^27)"] {
+        let reply = eval(&mut client, source);
+        assert!(reply.starts_with("-ERR") && reply.contains("memory-limit"), "{reply}");
+        assert_eq!(client.words("DBSIZE").integer(), 0);
+    }
 }

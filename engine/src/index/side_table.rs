@@ -548,6 +548,12 @@ impl SideTable {
         anchor(before).map(|old| self.anchors.remove(&old));
         self.anchors.extend(anchor(now));
         let partition = self.partitions.slot(partition);
+        if let Some(row) = before.filter(|row| row.database() != Database::ZERO) {
+            self.databases.remove_row(partition, row.database());
+        }
+        if let Some(row) = now.filter(|row| row.database() != Database::ZERO) {
+            self.databases.add_row(partition, row.database());
+        }
         if let Some(row) = before.filter(|row| self.is_counted(*row)) {
             self.databases.lost(partition, row.database(), row.is_expiring());
         }
@@ -591,6 +597,11 @@ impl SideTable {
     #[inline]
     pub(crate) fn databases_in(&self, partition: u16) -> Option<&[DatabaseKeys; Database::COUNT + 1]> {
         self.databases.of(self.partitions.slot(partition))
+    }
+
+    /// Whether a partition has a row of a database other than 0, even that of an expired key.
+    pub(crate) fn has_rows_of(&self, partition: u16, database: Database) -> bool {
+        self.databases.has_rows(self.partitions.slot(partition), database)
     }
 
     fn assert_counts(&self) {

@@ -28,6 +28,13 @@ impl<D: Disk> Engine<D> {
         self.scan_at(partition, from, max, None)
     }
 
+    /// Whether a scan of a partition may find a key of a database, even an expired one.
+    pub fn may_have_keys_of(&self, partition: u16, database: Database) -> bool {
+        database == Database::ZERO
+            || self.keydir.side.has_rows_of(partition, database)
+            || self.pending.iter().any(|(_, write)| write.partition == partition && write.is_of(database))
+    }
+
     fn scan_at(&mut self, partition: u16, from: u64, max: usize, now_ms: Option<u64>) -> ScanBatch {
         let (lists_expired, now_ms) = (now_ms.is_none(), now_ms.unwrap_or(0));
         assert!(max > 0, "a scan looks at a key");

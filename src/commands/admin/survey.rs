@@ -35,6 +35,7 @@ use crate::commands::admin::changes;
 use crate::commands::data::parse_integer;
 use crate::commands::fields::Fields;
 use crate::commands::table::{Command, Route, Row, rows};
+use crate::node::shared::subscriptions::Kind;
 use crate::node::shared::uploads::UploadState;
 use crate::node::telemetry::load_history::SECONDS_MAX;
 use crate::node::telemetry::recent_log::LogLine;
@@ -76,6 +77,11 @@ pub(crate) enum Question {
     },
     Events,
     Resources,
+    /// The subscribers of a node. The next argument is a list of names, or else a pattern.
+    Subscribers {
+        kind: Kind,
+        has_names: bool,
+    },
     /// The members for which a core has hints. This question and the following ones belong to a backup's cut.
     Hints,
     /// Takes a cut, and confirms the node's view of it.
@@ -128,6 +134,7 @@ pub(crate) enum Report {
     Spans(Vec<trace::Span>),
     Events(Vec<LogLine>),
     Resources(resources::Resources),
+    Subscribers(Vec<(Vec<u8>, u64)>),
     Hints(Vec<u64>),
     /// Whether the node has a confirmed view of the cut, or is ready for it.
     Cut(bool),
@@ -135,6 +142,11 @@ pub(crate) enum Report {
 }
 
 impl Report {
+    /// Reads a core's reply; `None` for an error.
+    pub(crate) fn read(reply: &[u8]) -> Option<Self> {
+        serde_json::from_slice(reader::read_bulk(reply)?).ok()
+    }
+
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         writer::bulk(out, &serde_json::to_vec(self).expect("a report has only plain values"));
     }
@@ -222,8 +234,7 @@ impl Survey {
 
     /// Takes the reply of one of a node's cores.
     pub(crate) fn add(&mut self, node: NodeId, reply: &[u8]) {
-        let report = reader::read_bulk(reply).and_then(|json| serde_json::from_slice(json).ok());
-        match (report, reader::read_error(reply)) {
+        match (Report::read(reply), reader::read_error(reply)) {
             (Some(report), _) => {
                 if let Ok(reports) = self.nodes.entry(node).or_insert(Ok(Vec::new())) {
                     reports.push(report);
@@ -251,6 +262,7 @@ impl Survey {
             Question::Events => self.with_missing(events::merge(self)),
             Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),
+            Question::Subscribers { .. } => unreachable!("PUBSUB writes its own reply"),
             Question::Hints
             | Question::ConfirmCut { .. }
             | Question::RenewCut { .. }

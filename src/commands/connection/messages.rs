@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use annulus_net::resp::{Protocol, writer};
 
+use super::subscriber_counts::SubscriberQuery;
+use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::session::SessionCommand;
 use crate::commands::table::{Command, Row};
-use crate::commands::{Args, glob};
 use crate::limits;
 use crate::node::shared::subscriptions::{Kind, Name};
 
@@ -138,38 +139,26 @@ pub fn refusal_of_command(row: &Row) -> Option<String> {
     })
 }
 
-/// PUBSUB CHANNELS and PUBSUB SHARDCHANNELS.
+/// PUBSUB CHANNELS and PUBSUB SHARDCHANNELS, for this node.
 pub fn channels(context: &mut SessionCommand<'_>, kind: Kind, args: Args<'_>) {
-    let pattern = match args {
-        [_, _] => None,
-        [_, _, pattern] => Some(*pattern),
-        _ => {
-            let text = format!(
-                "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-                String::from_utf8_lossy(args[1])
-            );
-            return writer::error(context.out, &text);
-        }
-    };
-    let is_wanted = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-    let names = context.node.audience.names(kind, is_wanted);
-    writer::array_header(context.out, names.len());
-    names.iter().for_each(|name| writer::bulk(context.out, name));
-}
-
-/// PUBSUB NUMSUB and PUBSUB SHARDNUMSUB.
-pub fn subscribers(context: &mut SessionCommand<'_>, kind: Kind, args: Args<'_>) {
-    let names = &args[2..];
-    writer::array_header(context.out, 2 * names.len());
-    for name in names {
-        writer::bulk(context.out, name);
-        write_count(context.out, context.node.audience.subscribers(kind, name));
+    match SubscriberQuery::of_channels(kind, args) {
+        Ok(query) => answer_for_node(context, &query),
+        Err(text) => writer::error(context.out, &text),
     }
 }
 
-/// PUBSUB NUMPAT.
+/// PUBSUB NUMSUB and PUBSUB SHARDNUMSUB, for this node.
+pub fn subscribers(context: &mut SessionCommand<'_>, kind: Kind, args: Args<'_>) {
+    answer_for_node(context, &SubscriberQuery::of_names(kind, &args[2..]));
+}
+
+/// PUBSUB NUMPAT, for this node.
 pub fn patterns(context: &mut SessionCommand<'_>) {
     write_count(context.out, context.node.audience.len(Kind::Pattern));
+}
+
+fn answer_for_node(context: &mut SessionCommand<'_>, query: &SubscriberQuery) {
+    query.write_reply(&query.on_node(context.node.audience.all_names()), context.out);
 }
 
 fn write_count(out: &mut Vec<u8>, count: usize) {

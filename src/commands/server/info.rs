@@ -14,7 +14,7 @@ use crate::commands::Args;
 use crate::commands::connection::REDIS_VERSION;
 use crate::commands::latency;
 use crate::commands::session::SessionCommand;
-use crate::config::{Announce, Durability, IS_OPTIMISED};
+use crate::config::{Announce, Durability, IS_OPTIMISED, RuntimeConfig};
 use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::{Node, Phase};
@@ -24,7 +24,7 @@ struct Section {
     name: &'static str,
     title: &'static str,
     by_default: bool,
-    write: fn(&mut Lines, &SessionCommand<'_>),
+    write: fn(&mut Lines, &InfoSource<'_>),
 }
 
 const SECTIONS: [Section; 13] = [
@@ -53,7 +53,7 @@ const fn section(
     name: &'static str,
     title: &'static str,
     by_default: bool,
-    write: fn(&mut Lines, &SessionCommand<'_>),
+    write: fn(&mut Lines, &InfoSource<'_>),
 ) -> Section {
     Section { name, title, by_default, write }
 }
@@ -75,17 +75,34 @@ impl Lines {
     }
 }
 
+/// The state from which INFO is written.
+pub(crate) struct InfoSource<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) core: u16,
+    pub(crate) runtime: &'a RuntimeConfig,
+    pub(crate) now_ms: u64,
+}
+
+impl InfoSource<'_> {
+    /// The text of the sections with these names.
+    pub(crate) fn text(&self, names: Args<'_>) -> String {
+        let mut lines = Lines::default();
+        for section in SECTIONS.iter().filter(|section| is_wanted(section, names)) {
+            if !lines.text.is_empty() {
+                lines.text.push_str("\r\n");
+            }
+            write!(lines.text, "# {}\r\n", section.title).expect("writing to a string");
+            (section.write)(&mut lines, self);
+        }
+        lines.text
+    }
+}
+
 /// INFO.
 pub fn info(context: &mut SessionCommand<'_>, args: Args<'_>) {
-    let mut lines = Lines::default();
-    for section in SECTIONS.iter().filter(|section| is_wanted(section, &args[1..])) {
-        if !lines.text.is_empty() {
-            lines.text.push_str("\r\n");
-        }
-        write!(lines.text, "# {}\r\n", section.title).expect("writing to a string");
-        (section.write)(&mut lines, context);
-    }
-    writer::verbatim(context.out, context.client.protocol, "txt", lines.text.as_bytes());
+    let SessionCommand { node, core, runtime, now_ms, .. } = *context;
+    let text = InfoSource { node, core, runtime, now_ms }.text(&args[1..]);
+    writer::verbatim(context.out, context.client.protocol, "txt", text.as_bytes());
 }
 
 fn is_wanted(section: &Section, names: Args<'_>) -> bool {
@@ -99,7 +116,7 @@ fn is_wanted(section: &Section, names: Args<'_>) -> bool {
     if names.is_empty() { section.by_default } else { names.iter().any(wants) }
 }
 
-fn server(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn server(lines: &mut Lines, context: &InfoSource<'_>) {
     let node = context.node;
     let mode = if node.config.announce == Announce::Off { "standalone" } else { "cluster" };
     let uptime_s = context.now_ms.saturating_sub(node.started_ms) / 1000;
@@ -122,7 +139,7 @@ fn server(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("redis_git_sha1", "00000000");
 }
 
-fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn clients(lines: &mut Lines, context: &InfoSource<'_>) {
     lines.add("connected_clients", context.node.clients());
     lines.add("cluster_connections", 0);
     lines.add("maxclients", context.runtime.maxclients);
@@ -135,7 +152,7 @@ fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
     }
 }
 
-fn memory(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn memory(lines: &mut Lines, context: &InfoSource<'_>) {
     let node = context.node;
     let sum = |metric| node.metrics.sum(metric);
     let (used, resident) = (node.metrics.used_bytes(), resident_bytes());
@@ -159,7 +176,7 @@ fn memory(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("used_memory_functions", functions.memory_bytes);
 }
 
-fn persistence(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn persistence(lines: &mut Lines, context: &InfoSource<'_>) {
     let node = context.node;
     let is_durable = node.config.durability != Durability::Memory;
     let sum = |metric| node.metrics.sum(metric);
@@ -180,7 +197,7 @@ fn persistence(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("log_pending_bytes", sum(Metric::PendingBytes));
 }
 
-fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn statistics(lines: &mut Lines, context: &InfoSource<'_>) {
     use crate::node::shared::users::DenialReason::{Auth, Channel, Command, Key};
     let sum = |metric| context.node.metrics.sum_anew(metric);
     let commands = crate::node::telemetry::metrics::Family::ALL.iter().map(|family| sum(family.metric())).sum::<u64>();
@@ -227,7 +244,7 @@ fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("tracking_total_prefixes", tracking.prefixes.get());
 }
 
-fn replication(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn replication(lines: &mut Lines, context: &InfoSource<'_>) {
     lines.add("role", "master");
     let node = context.node;
     let view = node.view.get();
@@ -270,13 +287,13 @@ fn replication(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("members_demoted", view.health.demoted.len());
 }
 
-fn cpu(lines: &mut Lines, _: &SessionCommand<'_>) {
+fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
     let (user, system) = cpu_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
     lines.add("used_cpu_user", format_args!("{user:.6}"));
 }
 
-fn cluster(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn cluster(lines: &mut Lines, context: &InfoSource<'_>) {
     let view = context.node.view.get();
     lines.add("cluster_enabled", u8::from(context.node.config.announce != Announce::Off));
     lines.add("cluster_members", view.members.len());
@@ -286,7 +303,7 @@ fn cluster(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("cluster_ring_fingerprint", format_args!("{:016x}", view.routes.fingerprint().0));
 }
 
-fn keyspace(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn keyspace(lines: &mut Lines, context: &InfoSource<'_>) {
     for (number, DatabaseKeys { keys, expiring }) in context.node.databases.of_node().iter().enumerate() {
         if *keys > 0 {
             lines.add(&format!("db{number}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
@@ -294,7 +311,7 @@ fn keyspace(lines: &mut Lines, context: &SessionCommand<'_>) {
     }
 }
 
-fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
+fn annulus(lines: &mut Lines, context: &InfoSource<'_>) {
     let Node { config, metrics, .. } = context.node;
     let keys = metrics.sum(Metric::Keys);
     let index_bytes = metrics.sum(Metric::IndexBytes);

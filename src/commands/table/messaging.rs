@@ -95,19 +95,19 @@ pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
 static PUBSUB: &[Row] = rows! { Pubsub:
     "pubsub|channels" -2 () [PUBSUB LOADING STALE] "2.8.0"
         => served(PubSubChannels, Session, "[pattern]", "O(N) for N channels",
-            "Lists the channels that have subscribers on this node.");
+            "Lists the channels that have subscribers.");
     "pubsub|help" 2 () [LOADING STALE] "6.2.0" => help();
     "pubsub|numpat" 2 () [PUBSUB LOADING STALE] "2.8.0"
-        => served(PubSubNumPat, Session, "", "O(1)", "Counts the patterns that have subscribers on this node.");
+        => served(PubSubNumPat, Session, "", "O(1)", "Counts the patterns that have subscribers.");
     "pubsub|numsub" -2 () [PUBSUB LOADING STALE] "2.8.0"
         => served(PubSubNumSub, Session, "[channel [channel ...]]", "O(N) for N channels",
-            "Counts the subscribers that channels have on this node.");
+            "Counts the subscribers that channels have.");
     "pubsub|shardchannels" -2 () [PUBSUB LOADING STALE] "7.0.0"
         => served(PubSubShardChannels, Session, "[pattern]", "O(N) for N channels",
-            "Lists the sharded channels that have subscribers on this node.");
+            "Lists the sharded channels that have subscribers.");
     "pubsub|shardnumsub" -2 () [PUBSUB LOADING STALE] "7.0.0"
         => served(PubSubShardNumSub, Session, "[shardchannel [shardchannel ...]]", "O(N) for N channels",
-            "Counts the subscribers that sharded channels have on this node.");
+            "Counts the subscribers that sharded channels have.");
 };
 
 static FUNCTION: &[Row] = rows! { Scripting:

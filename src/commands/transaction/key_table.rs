@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::layers::{LEVELS, LayeredKey, Level, LockState};
-use super::{LockedKey, Refusal};
+use super::{Allowance, KeyOrder, LockedKey, Refusal};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::Source;
 use crate::commands::paged::{Pagination, Paging};
@@ -22,10 +22,15 @@ pub(super) struct KeyTable {
     pub(super) guesses: usize,
     /// The speculated results are wrong even if the guesses are right. The pass goes on only to find keys and pages.
     pub(super) is_void: bool,
-    /// Counts the keys that passes have added, those with long names several times.
-    pub(super) undeclared: usize,
+    /// The memory of all keys, without their large values.
+    pub(super) bytes: usize,
     pagination: Option<Pagination>,
+    /// It exists once a script has listed keys.
+    by_cursor: Option<(KeyOrder, KeysByCursor)>,
 }
+
+/// The stored names, by their SCAN cursors and their indexes.
+type KeysByCursor = BTreeMap<(u64, usize), Vec<u8>>;
 
 impl KeyTable {
     /// Whether the results so far depend on no guess and no missing page.
@@ -36,9 +41,20 @@ impl KeyTable {
     pub(super) fn index_of(&mut self, name: &[u8]) -> usize {
         self.indexes.get(name).copied().unwrap_or_else(|| {
             self.indexes.insert(name.to_vec(), self.keys.len());
+            if let Some((order, by_cursor)) = &mut self.by_cursor {
+                by_cursor.insert((order.cursor_of(name), self.keys.len()), name.to_vec());
+            }
+            self.bytes += Allowance::key_bytes(name);
             self.keys.push(LayeredKey::default());
             self.keys.len() - 1
         })
+    }
+
+    /// The names in the order of SCAN, and the keys.
+    pub(super) fn in_order(&mut self, order: KeyOrder) -> (&KeysByCursor, &mut [LayeredKey]) {
+        let entry = |(name, index): (&Vec<u8>, &usize)| ((order.cursor_of(name), *index), name.clone());
+        let (_, by_cursor) = self.by_cursor.get_or_insert_with(|| (order, self.indexes.iter().map(entry).collect()));
+        (by_cursor, &mut self.keys)
     }
 
     pub(super) fn named(&mut self, name: &[u8]) -> &mut LayeredKey {

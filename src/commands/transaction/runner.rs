@@ -11,16 +11,16 @@ use annulus_script::{Call as ScriptCall, Ended};
 
 use super::key_table::KeyTable;
 use super::layers::{Level, LockState};
-use super::listings::{self, Listing};
-use super::{Ending, LockedKey, MultiCall, Refusal, RefusalKind, Statement, Transaction};
+use super::lookups::{Findings, Lookup};
+use super::{Ending, LockedKey, MultiCall, NodeFacts, Refusal, RefusalKind, Statement, Transaction};
 use crate::commands::call::{self, ReplyWriter, Scope, Stop};
-use crate::commands::data::{Version, parse_database};
+use crate::commands::data::Version;
 use crate::commands::draft::{Source, watched_version};
 use crate::commands::growth::GrowthLimit;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::scripts::host::{self, RunState, ScriptKeys};
-use crate::commands::table::{self, Command, Route, Row};
-use crate::commands::{Args, failures, messages, scan_options, scripts, sort};
+use crate::commands::table::{self, Route, Row};
+use crate::commands::{Args, failures, scripts, sort};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
 
@@ -35,7 +35,7 @@ const MESSAGE_BYTES: usize = 128;
 #[derive(Debug)]
 pub(super) enum Halt {
     Refused(Refusal),
-    Listing(Database, Vec<u8>),
+    Lookup(Lookup),
     Thread,
     /// The redo log of the key with this index is full.
     Checkpoint(usize),
@@ -50,11 +50,13 @@ impl Halt {
         Self::Refused(Refusal { kind: RefusalKind::Limit, reply })
     }
 
-    fn too_many_keys() -> Self {
-        let most = limits::TRANSACTION_KEYS_MAX;
-        Self::at_limit(&format!(
-            "a transaction has at most {most} keys, and a script or the patterns of SORT as many more"
-        ))
+    fn beyond_memory(what: &str) -> Self {
+        let mut reply = Vec::new();
+        let advice = "raise it, or send smaller transactions";
+        let text =
+            format!("ERR the {what} of the transaction do not fit into memory-limit; nothing was changed: {advice}");
+        writer::error(&mut reply, &text);
+        Self::Refused(Refusal { kind: RefusalKind::Limit, reply })
     }
 
     pub(super) fn when_full(limit: GrowthLimit) -> Self {
@@ -94,7 +96,10 @@ pub(super) struct Runner<'r> {
     pub(super) transaction: &'r Transaction,
     pub(super) table: &'r mut KeyTable,
     pub(super) lock: &'r mut dyn FnMut(&[u8]) -> Option<LockedKey>,
-    pub(super) listings: &'r [Listing],
+    pub(super) findings: &'r Findings,
+    pub(super) node: &'r NodeFacts,
+    /// It makes the random elements of each pass the same.
+    pub(super) seed: u64,
     pub(super) scope: Scope<'r>,
     pub(super) totals: &'r mut Totals,
     /// The arguments and elements that the pass has handled; `None` if it may take any time.
@@ -104,8 +109,8 @@ pub(super) struct Runner<'r> {
 
 impl Runner<'_> {
     /// Adds the transaction's changes to the speculated ones, unless it halts.
-    pub(super) fn run(mut self, seed: u64) -> Result<Ending, Halt> {
-        let result = self.run_to_end(seed).map_err(|_| self.progress.halt.take().expect("it has halted"));
+    pub(super) fn run(mut self) -> Result<Ending, Halt> {
+        let result = self.run_to_end().map_err(|_| self.progress.halt.take().expect("it has halted"));
         match result {
             Ok(_) => self.table.release(Level::Transaction, Level::Speculated),
             Err(_) => self.table.roll_back(Level::Transaction),
@@ -113,9 +118,9 @@ impl Runner<'_> {
         result
     }
 
-    fn run_to_end(&mut self, seed: u64) -> Result<Ending, Stop> {
-        if self.transaction.keys.len() > limits::TRANSACTION_KEYS_MAX {
-            return Err(self.halt(Halt::too_many_keys()));
+    fn run_to_end(&mut self) -> Result<Ending, Stop> {
+        if !self.transaction.fits(self.node.allowance) {
+            return Err(self.halt(Halt::beyond_memory("keys")));
         }
         if self.has_watch_failed()? {
             return Ok(Ending::WatchFailed);
@@ -129,7 +134,7 @@ impl Runner<'_> {
         let mut failed = BTreeMap::new();
         while let Some(statement) = self.transaction.statements.get(self.progress.replies.len()) {
             let index = self.progress.replies.len();
-            self.scope.collections.random = random::mix(seed.wrapping_add(index as u64));
+            self.scope.collections.random = random::mix(self.seed.wrapping_add(index as u64));
             let reply: Vec<u8> = failed.get(&index).cloned().unwrap_or_else(|| self.run_statement(statement));
             self.check_limits(reply.len())?;
             if !self.progress.must_restart {
@@ -205,14 +210,13 @@ impl Runner<'_> {
 
     /// Fails if the transaction has halted, or exceeds a limit with the reply that is being written.
     pub(super) fn check_limits(&mut self, reply_bytes: usize) -> Result<(), Stop> {
-        let change_bytes_max = match self.transaction.has_per_key_form {
-            true => limits::UNIT_ADDED_BYTES_MAX,
-            false => limits::TRANSACTION_CHANGE_BYTES_MAX,
-        };
+        let change_bytes = self.progress.change_bytes;
         let (what, most) = if self.progress.halt.is_some() {
             return Err(Stop::NotLoaded);
-        } else if self.progress.change_bytes > change_bytes_max {
-            ("changes", change_bytes_max)
+        } else if !self.node.allowance.fits_changes(change_bytes) {
+            return Err(self.halt(Halt::beyond_memory("changes")));
+        } else if change_bytes > limits::UNIT_ADDED_BYTES_MAX {
+            ("changes", limits::UNIT_ADDED_BYTES_MAX)
         } else if self.progress.reply_bytes + reply_bytes > limits::UNIT_REPLY_BYTES_MAX {
             ("replies and messages", limits::UNIT_REPLY_BYTES_MAX)
         } else {
@@ -230,13 +234,10 @@ impl Runner<'_> {
 
     /// The index of a key, which is locked or guessed if it is new.
     pub(super) fn find(&mut self, name: &[u8]) -> Result<usize, Stop> {
-        let known = self.table.keys.len();
         let index = self.table.index_of(name);
         if matches!(self.table.keys[index].state, LockState::Unknown) {
-            // Later transactions and wrong guesses add keys too.
-            self.table.undeclared += usize::from(index == known) * (1 + name.len() / 1024);
-            if self.table.undeclared > 4 * limits::TRANSACTION_KEYS_MAX {
-                return Err(self.halt(Halt::too_many_keys()));
+            if !self.node.allowance.fits_keys(self.table.bytes) {
+                return Err(self.halt(Halt::beyond_memory("keys")));
             }
             match (self.lock)(name) {
                 Some(key) => self.table.set(index, Ok(key)),
@@ -253,10 +254,6 @@ impl Runner<'_> {
             return Err(self.halt(Halt::Refused(refusal.clone())));
         }
         self.table.enter(index, self.progress.level);
-        let keys_max = self.transaction.keys.len() + limits::TRANSACTION_KEYS_MAX;
-        if self.table.used[Level::Transaction as usize].len() > keys_max {
-            return Err(self.halt(Halt::too_many_keys()));
-        }
         Ok(index)
     }
 
@@ -324,22 +321,12 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// KEYS, or a SCAN that returns all matches at once.
-    fn list(&mut self, row: &Row, args: Args<'_>, mut reply: ReplyWriter<'_>) -> Result<(), Stop> {
-        let (mut pattern, database) = (args[1], self.progress.database);
-        if row.command() == Some(Command::Scan) {
-            pattern = scan_options::parse(args)?.pattern.unwrap_or(b"*");
-            if scan_options::wanted_type(args).is_some() {
-                return Err("ERR SCAN in a script has no option TYPE: call TYPE for each key".into());
-            }
-            reply.array(2)?;
-            reply.bulk(b"0")?;
-        }
-        let listed = listings::matching(self.listings, self.table, database, pattern).map(|keys| {
-            writer::array_header(reply.out, keys.len());
-            keys.into_iter().for_each(|key| writer::bulk(reply.out, key));
-        });
-        listed.map_err(|pattern| self.halt(Halt::Listing(database, pattern)))
+    /// Keeps a script's PUBLISH until the commit.
+    pub(super) fn publish(&mut self, args: Args<'_>) -> Result<(), Stop> {
+        let message = OwnedArgs::of(args);
+        self.progress.reply_bytes += message.bytes() + MESSAGE_BYTES;
+        self.progress.messages.push((self.progress.replies.len(), message));
+        self.check_limits(0)
     }
 }
 
@@ -368,21 +355,7 @@ impl ScriptKeys for Runner<'_> {
         MultiCall { row, args, reply, runner: self, moves_growth: false }.run()
     }
 
-    fn run_keyless(&mut self, row: &'static Row, args: Args<'_>, mut reply: ReplyWriter<'_>) -> Result<(), Stop> {
-        match row.command() {
-            Some(Command::Keys | Command::Scan) => self.list(row, args, reply),
-            Some(Command::Select) => {
-                self.progress.database = parse_database(args[1])?;
-                reply.ok()
-            }
-            _ => {
-                messages::refusal_of_name(args[1]).map_or(Ok(()), Err)?;
-                let message = OwnedArgs::of(args);
-                self.progress.reply_bytes += message.bytes() + MESSAGE_BYTES;
-                self.progress.messages.push((self.progress.replies.len(), message));
-                self.check_limits(0)?;
-                reply.integer(0)
-            }
-        }
+    fn run_keyless(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        self.run_without_key(row.command().expect("the row is served"), args, reply)
     }
 }

@@ -136,6 +136,44 @@ fn listings_show_the_changes_of_the_batch() {
     assert!(store.supplied.len() < 12);
 }
 
+/// A script that walks all keys with SCAN, and runs `body` on each page of `keys`.
+fn scan_loop(options: &str, body: &str) -> String {
+    format!(
+        "local cursor, seen, largest = '0', 0, 0 repeat local page = r('scan', cursor, {options}) \
+         cursor = page[1] local keys = page[2] seen = seen + #keys largest = math.max(largest, #keys) {body} \
+         until cursor == '0' return {{seen, largest}}"
+    )
+}
+
+#[test]
+fn scan_has_pages_and_needs_few_lookups() {
+    let mut store = Store::new(1024);
+    store.ask("lua for i = 1, 3000 do r('set', 'k' .. i, i) end r('hset', 'h', 'f', 1)");
+    assert_eq!(store.ask(&format!("lua {}", scan_loop("'count', 10", ""))), "*2|:3001|:10|");
+    assert!(store.supplied.len() <= 4, "{:?}", store.supplied);
+    assert_eq!(store.ask(&format!("lua {}", scan_loop("'type', 'hash'", ""))), "*2|:1|:1|");
+    let delete = scan_loop("'match', 'k*', 'count', 100", "if #keys > 0 then r('del', unpack(keys)) end");
+    assert_eq!(store.ask(&format!("lua {delete}")), "*2|:3000|:100|");
+    let create = format!("lua for i = 1, 500 do r('sadd', 'n' .. i, i) end {}", scan_loop("'type', 'set'", ""));
+    assert_eq!(store.ask(&create), "*2|:500|:10|", "the script's own keys come in pages too");
+    assert!(store.ask("lua return r('scan', '18446744073709551615')").starts_with("-ERR invalid cursor"));
+}
+
+#[test]
+fn dbsize_and_randomkey_follow_the_script() {
+    let mut store = Store::new(1024);
+    assert_eq!(store.ask("lua return {r('dbsize'), r('randomkey')}"), "*2|:0|$-1|");
+    store.ask("lua for i = 1, 200 do r('set', 'k' .. i, i) end");
+    let sizes = "lua r('del', 'k1', 'k2', 'absent') r('set', 'k3', 0) r('set', 'new', 0) return r('dbsize')";
+    assert_eq!(store.ask(sizes), ":199|");
+    let distinct = "lua local seen, n = {}, 0 for i = 1, 50 do local key = r('randomkey') \
+                    if not seen[key] then seen[key] = true n = n + 1 end end return n > 20";
+    assert_eq!(store.ask(distinct), ":1|");
+    let drain = "lua local n = 0 while true do local key = r('randomkey') \
+                 if not key then return {n, r('dbsize')} end r('del', key) n = n + 1 end";
+    assert_eq!(store.ask(drain), "*2|:199|:0|");
+}
+
 #[test]
 fn a_full_node_refuses_growth_but_serves_moves() {
     let mut store = Store::new(1024);
@@ -172,13 +210,15 @@ fn a_moved_collection_leaves_a_record_for_its_receipts() {
 fn a_transaction_past_a_limit_changes_nothing() {
     let mut store = Store::new(1024);
     let touch = |keys| format!("lua for i = 1, {keys} do r('set', i, 1) end");
-    assert!(store.ask(&touch(10_001)).contains("at most 10000 keys"));
+    store.memory_bytes = 4 << 20;
+    assert!(store.ask(&touch(1400)).contains("the keys of the transaction do not fit into memory-limit"));
     assert_eq!(store.ask("EXISTS 1"), ":0|");
-    assert_eq!(store.ask(&(touch(10_000) + "; EXISTS named")), "$-1|:0|");
+    assert_eq!(store.ask(&(touch(1300) + "; EXISTS named")), "$-1|:0|");
 
     let large = "SETRANGE a 11000000 x; COPY a b; COPY a c";
-    assert!(store.ask(large).contains("exceed 30 MiB"));
-    assert_eq!(store.run([Transaction { has_per_key_form: true, ..transaction(large) }]), [":11000001|:1|:1|"]);
+    assert!(store.ask(large).contains("the changes of the transaction do not fit into memory-limit"));
+    store.memory_bytes = 192 << 20;
+    assert_eq!(store.ask(large), ":11000001|:1|:1|");
     store.batches = 0;
     store.run(["COPY a d", "COPY a e"].map(transaction));
     assert_eq!(store.batches, 2);

@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_base::random;
-use annulus_object::Database;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::or_map::Edits;
 
 use super::key_table::KeyTable;
 use super::layers::{LayeredKey, Level, LockState};
-use super::listings::Listing;
+use super::lookups::{Finding, Findings, Lookup};
 use super::runner::{Halt, Runner, Totals};
-use super::{Ending, Refusal, Transaction};
+use super::{Allowance, Ending, KeyOrder, Refusal, Transaction};
 use crate::commands::call::Scope;
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Source};
 use crate::commands::growth::GrowthLimit;
 use crate::commands::paged::OpenTree;
 use crate::limits;
+use crate::node::shared::subscriptions::SubscribedNames;
 use crate::node::shared::tracking::ClientRef;
 
 /// A pass that has found its missing pages in redo logs is repeated this often before other work gets its turn.
@@ -43,6 +43,14 @@ pub(crate) struct LockedKey {
     pub(crate) growth_limit: Option<GrowthLimit>,
 }
 
+/// What transactions know of their node.
+pub(crate) struct NodeFacts {
+    pub(crate) allowance: Allowance,
+    pub(crate) order: KeyOrder,
+    /// A script's PUBLISH counts these.
+    pub(crate) subscribed: SubscribedNames,
+}
+
 /// What the next pass needs.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
@@ -50,8 +58,8 @@ pub(crate) struct Needs {
     pub(crate) keys: Vec<Vec<u8>>,
     /// The keys whose trees have an obstacle.
     pub(crate) trees: Vec<Vec<u8>>,
-    /// The next transaction has called KEYS or SCAN with this pattern.
-    pub(crate) listing: Option<(Database, Vec<u8>)>,
+    /// What a script of the next transaction has asked beyond its keys.
+    pub(crate) lookup: Option<Lookup>,
     /// The next transaction runs for too long for the core.
     pub(crate) thread: bool,
 }
@@ -92,12 +100,14 @@ struct Prefix {
 }
 
 /// The transactions and keys of one attempt of a batch. It may move to another thread.
-#[derive(Default)]
 pub(crate) struct Workspace {
     transactions: Vec<Arc<Transaction>>,
     seed: u64,
     table: KeyTable,
-    listings: Vec<Listing>,
+    /// The number of keys that are locked before the first pass.
+    declared: usize,
+    findings: Findings,
+    node: NodeFacts,
     /// Those of the ended transactions, followed by speculated ones.
     endings: Vec<Ending>,
     ended: Prefix,
@@ -108,8 +118,19 @@ pub(crate) struct Workspace {
 
 impl Workspace {
     /// `seed` makes the random elements of each pass the same.
-    pub(crate) fn new(transactions: Vec<Arc<Transaction>>, seed: u64) -> Self {
-        Self { transactions, seed, ..Self::default() }
+    pub(crate) fn new(transactions: Vec<Arc<Transaction>>, seed: u64, node: NodeFacts) -> Self {
+        Self {
+            transactions,
+            seed,
+            table: KeyTable::default(),
+            declared: 0,
+            findings: Findings::default(),
+            node,
+            endings: Vec::new(),
+            ended: Prefix::default(),
+            speculated: Prefix::default(),
+            stopwatch: None,
+        }
     }
 
     pub(crate) fn with_stopwatch(self, stopwatch: fn() -> u64) -> Self {
@@ -120,6 +141,7 @@ impl Workspace {
     pub(crate) fn reserve(&mut self, declared: usize) {
         let has_script = |transaction: &&Arc<Transaction>| transaction.statements.iter().any(|it| it.script.is_some());
         self.table.keys.reserve(declared + 3 * self.transactions.iter().filter(has_script).count());
+        self.declared = declared;
         self.endings.reserve(self.transactions.len());
     }
 
@@ -162,9 +184,9 @@ impl Workspace {
         key.tree_refusal = refusal;
     }
 
-    /// Supplies the keys that match a pattern, as clients name them.
-    pub(crate) fn add_listing(&mut self, database: Database, pattern: &[u8], keys: Arc<[Vec<u8>]>) {
-        self.listings.push(Listing { database, pattern: pattern.to_vec(), keys });
+    /// Supplies the answer to a lookup.
+    pub(crate) fn add_finding(&mut self, finding: Arc<Finding>) {
+        self.findings.known.push(finding);
     }
 
     /// Runs a pass from the first transaction that has not ended. `lock` may supply a further key at once. Returns `None`
@@ -217,7 +239,9 @@ impl Workspace {
                 transaction,
                 table: &mut self.table,
                 lock,
-                listings: &self.listings,
+                findings: &self.findings,
+                node: &self.node,
+                seed: random::mix(self.seed.wrapping_add(*length as u64)),
                 scope: Scope {
                     caller: transaction.asker.into(),
                     hits,
@@ -231,7 +255,7 @@ impl Workspace {
                 progress: Default::default(),
             };
             let began_ns = stopwatch();
-            let mut ending = match runner.run(random::mix(self.seed.wrapping_add(*length as u64))) {
+            let mut ending = match runner.run() {
                 Ok(ending) => ending,
                 Err(Halt::Refused(refusal)) if self.table.is_certain() => Ending::Refused(refusal),
                 Err(halt) => return Some(halt),
@@ -269,14 +293,14 @@ impl Workspace {
             && (totals.is_commit_due
                 || totals.change_bytes.max(totals.reply_bytes) >= limits::BATCH_BYTES_MAX
                 || totals.script_time > SCRIPT_TIME_MAX
-                || self.table.undeclared.max(self.table.used[Level::Ended as usize].len())
-                    >= limits::TRANSACTION_KEYS_MAX)
+                || self.table.keys.len() >= self.declared + limits::BATCH_KEYS_MAX
+                || self.table.used[Level::Ended as usize].len() >= limits::BATCH_KEYS_MAX)
     }
 
     /// What the next transaction needs; `None` if the ended ones have to commit first.
     fn needs_of(&mut self, halt: Halt) -> Option<Needs> {
         match halt {
-            Halt::Listing(database, pattern) => Some(Needs { listing: Some((database, pattern)), ..Needs::default() }),
+            Halt::Lookup(lookup) => Some(Needs { lookup: Some(lookup), ..Needs::default() }),
             Halt::Thread => Some(Needs { thread: true, ..Needs::default() }),
             Halt::Checkpoint(index) if self.ended.length == 0 => {
                 let key = &mut self.table.keys[index];
@@ -306,6 +330,11 @@ impl Workspace {
     /// The number of transactions that have ended.
     pub(crate) fn ended(&self) -> usize {
         self.ended.length
+    }
+
+    /// The size of the values that those have written, and the speculated ones.
+    pub(crate) fn change_bytes(&self) -> usize {
+        self.speculated.totals.change_bytes
     }
 
     /// Returns the endings so far, and every key that is locked. No tree may be lent out.

@@ -79,7 +79,11 @@ pub(crate) fn uncaught(lua: &Lua, raised: Value) -> Error {
 
 /// The text for the client, with a prefix.
 pub(crate) fn reply_text(error: &Error) -> String {
-    if is_reply(error) { message(error) } else { format!("ERR {}", message(error)) }
+    match cause(error) {
+        Error::MemoryError(_) => format!("ERR {}: a script's share of memory-limit is used up", message(error)),
+        _ if is_reply(error) => message(error),
+        _ => format!("ERR {}", message(error)),
+    }
 }
 
 /// The error's message, without `mlua`'s additions.

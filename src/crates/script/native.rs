@@ -79,7 +79,9 @@ impl Native<'_> {
     pub(crate) fn check_growth(&self, length: usize, more: usize) -> Result<()> {
         let bytes_max = self.run.buffer_bytes_max;
         if length.saturating_add(more) > bytes_max {
-            return Err(self.error(format!("'{}' needs more than {bytes_max} bytes", self.name)));
+            return Err(
+                self.error(format!("'{}' needs more than {bytes_max} bytes, its share of memory-limit", self.name))
+            );
         }
         self.run.spend_bytes(more)
     }

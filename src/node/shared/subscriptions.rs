@@ -10,8 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use serde::{Deserialize, Serialize};
+
 /// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// SUBSCRIBE: a channel.
     Channel,
@@ -34,14 +36,23 @@ pub type Name = Arc<[u8]>;
 pub struct NodeSubscriptions {
     /// Clients of each core that subscribe to anything.
     clients: Box<[AtomicUsize]>,
-    /// How many clients subscribe to each name, by [`Kind`]. Locked for one lookup or change, or to list the names.
-    names: Mutex<[BTreeMap<Name, usize>; 3]>,
+    names: SubscribedNames,
+}
+
+/// How many clients subscribe to each name, by [`Kind`]. It is locked for one lookup or change, or to list the names.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SubscribedNames(Arc<Mutex<[BTreeMap<Name, usize>; 3]>>);
+
+impl SubscribedNames {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, [BTreeMap<Name, usize>; 3]> {
+        self.0.lock().expect("a panic ends the process")
+    }
 }
 
 impl NodeSubscriptions {
     /// Creates an empty registry.
     pub fn new(cores: u16) -> Self {
-        Self { clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(), names: Mutex::default() }
+        Self { clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(), names: SubscribedNames::default() }
     }
 
     /// A client of a core subscribes to its first name.
@@ -96,8 +107,12 @@ impl NodeSubscriptions {
         self.lock()[kind as usize].keys().filter(|name| is_wanted(name)).cloned().collect()
     }
 
+    pub(crate) fn all_names(&self) -> &SubscribedNames {
+        &self.names
+    }
+
     fn lock(&self) -> MutexGuard<'_, [BTreeMap<Name, usize>; 3]> {
-        self.names.lock().expect("a panic ends the process")
+        self.names.lock()
     }
 }
 

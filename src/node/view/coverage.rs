@@ -7,14 +7,15 @@
 //! such a port prefers a complete replica that has caught up with its hints.
 //!
 //! SCAN visits partitions in numerical order, whichever core covers them at the time, so a rebalance cannot make it
-//! skip one. Consecutive partitions are usually on different nodes; [`BaseScan`] follows a limited number of such hops
-//! per command.
+//! skip one. Consecutive partitions are usually on different nodes; [`BaseScan`] takes a limited number of steps per
+//! command.
 //!
 //! Invariant: exactly one core covers each partition, and all nodes with the same view pick the same one.
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::{NodeId, PartitionId};
@@ -105,6 +106,42 @@ pub(crate) fn core_at(view: &ClusterView, map: &CoreMap, node: NodeId, partition
     PeerCore { node, core }
 }
 
+/// The first partition after `first` that a node keeps on another core, or `end` if that comes earlier.
+pub(crate) fn core_end(view: &ClusterView, map: &CoreMap, node: NodeId, first: PartitionId, end: u32) -> u32 {
+    let core_of = |partition: u32| core_at(view, map, node, u16::try_from(partition).expect("it is below `end`"));
+    // Each core has consecutive partitions, so a binary search finds their end.
+    let mut last = u32::from(first);
+    let mut end = end;
+    while end - last > 1 {
+        let middle = last.midpoint(end);
+        if core_of(middle) == core_of(first.into()) {
+            last = middle;
+        } else {
+            end = middle;
+        }
+    }
+    end
+}
+
+/// The reachable nodes that are a replica of any partition. `None` if more than `missing_max` replicas of one are down.
+pub(crate) fn replica_nodes(view: &ClusterView, map: &CoreMap, missing_max: usize) -> Option<BTreeSet<NodeId>> {
+    let mut nodes = BTreeSet::new();
+    for partition in numbers(map) {
+        let mut missing = 0;
+        for owner in view.routes.owners(partition) {
+            if answers(view, map.partitions(), *owner) {
+                nodes.insert(*owner);
+            } else {
+                missing += 1;
+            }
+        }
+        if missing > missing_max {
+            return None;
+        }
+    }
+    Some(nodes)
+}
+
 fn numbers(map: &CoreMap) -> impl Iterator<Item = PartitionId> {
     (0..map.partitions()).map(|partition| u16::try_from(partition).expect("at most 16384 partitions"))
 }
@@ -121,23 +158,6 @@ impl Coverage {
     /// Computes the coverage of a view. `map` is this node's.
     pub fn of(view: &ClusterView, map: &CoreMap) -> Self {
         Self::new(numbers(map).map(|partition| first_up_core(view, map, partition)).collect())
-    }
-
-    /// Picks the serving replica at index `replica` of each partition, or the covering node if that one is down. `None`
-    /// if more than `missing_max` replicas of any partition are down.
-    pub(crate) fn of_replica(view: &ClusterView, map: &CoreMap, replica: usize, missing_max: usize) -> Option<Self> {
-        let is_up = |node: &NodeId| answers(view, map.partitions(), *node);
-        let of_partition = |partition| {
-            let owners = view.routes.owners(partition);
-            let node = owners
-                .get(replica)
-                .copied()
-                .filter(is_up)
-                .unwrap_or_else(|| first_up(view, map.partitions(), partition));
-            (owners.iter().filter(|owner| !is_up(owner)).count() <= missing_max)
-                .then(|| core_at(view, map, node, partition))
-        };
-        numbers(map).map(of_partition).collect::<Option<_>>().map(Self::new)
     }
 
     /// Picks the replica that lists each partition for the whole cluster: a complete one if possible. The error is a

@@ -15,7 +15,7 @@ use crate::commands::hash::expiring::ExpiryContext;
 use crate::config::{Config, QuorumConfig, WhenCutOff};
 use crate::node::core_map::CoreMap;
 use crate::node::view::cluster_view::ClusterView;
-use crate::node::view::coverage::OwnCoverage;
+use crate::node::view::coverage::{Coverage, OwnCoverage};
 
 /// The cluster as a core sees it.
 #[derive(Debug, Clone)]
@@ -46,6 +46,12 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
+    /// The cores that list the whole cluster. Fails if a partition has no reachable replica.
+    pub(in crate::shard) fn listing_coverage(&self) -> Result<Arc<Coverage>, String> {
+        let listing = self.coverage().listing().cloned();
+        listing.map_err(|missing| format!("NOQUORUM no replica of partition {missing} is reachable"))
+    }
+
     /// Whether commands run directly on the engine, because the node has no peers.
     #[inline]
     pub(crate) fn is_standalone(&self) -> bool {

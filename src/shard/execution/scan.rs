@@ -431,12 +431,15 @@ impl Scan {
         if partition >= self.end {
             return (None, None);
         }
+        let scanned = u16::try_from(partition).expect("partitions are at most 16384");
+        if !store.engine.may_have_keys_of(scanned, self.database) {
+            return (Some(Vec::new()), Some(Position::at(partition + 1)));
+        }
         if let Some(next) = self.take_from_index(core, store) {
             return (Some(Vec::new()), Some(next));
         }
         let most = self.budget.clamp(1, limits::SCAN_READS_MAX);
         let engine = &mut *store.engine;
-        let scanned = u16::try_from(partition).expect("partitions are at most 16384");
         let mut batch = if self.lists_expired {
             engine.scan_unpurged(scanned, hash, most)
         } else {
@@ -445,7 +448,7 @@ impl Scan {
         // Entries of other databases are neither read nor counted.
         batch.entries.retain(|entry| engine.may_be_of(entry, self.database));
         self.budget = self.budget.saturating_sub(batch.entries.len());
-        self.looks_left = self.looks_left.saturating_sub(most);
+        self.looks_left = self.looks_left.saturating_sub(most.min(engine.entries_in(scanned) as usize));
         if self.kind == Kind::Scan && batch.next.is_none() {
             // Partitions without keys cost little, but not nothing.
             self.partitions_left -= 1;

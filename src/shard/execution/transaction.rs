@@ -32,12 +32,11 @@ use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure};
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
-use annulus_object::Database;
 
 use super::task::{Task, TaskKind};
 use super::{Answers, Execution};
 use crate::commands::failures;
-use crate::commands::transaction::{Ending, Refusal, RefusalKind, Transaction};
+use crate::commands::transaction::{Ending, Finding, Lookup, Refusal, RefusalKind, Transaction};
 use crate::shard::core::Core;
 use message::{Mailbox, Message};
 use outcome_cache::OutcomeCache;
@@ -63,8 +62,8 @@ pub(in crate::shard) type Timeline = Vec<(&'static str, u64)>;
 pub(in crate::shard) enum TransactionEvent {
     /// On the core that has submitted the transaction.
     Ended { ticket: u64, ending: Ending, timeline: Timeline },
-    /// On the coordinator: a script needs the keys that match a pattern. [`Execution::on_listing`] takes them.
-    List { token: u64, database: Database, pattern: Vec<u8> },
+    /// On the coordinator: a script asks something beyond its keys. [`Transactions::on_finding`] takes the answer.
+    LookUp { token: u64, lookup: Lookup },
 }
 
 /// A request of this module in the replication protocol.
@@ -92,6 +91,7 @@ pub(in crate::shard) struct Transactions {
     /// Some part may have work. The event loop tests only this and the mailbox.
     is_active: bool,
     next_tick_us: u64,
+    pub(in crate::shard) thresholds: coordinator::Thresholds,
 }
 
 impl Transactions {
@@ -111,6 +111,7 @@ impl Transactions {
             cleanups: Default::default(),
             is_active: false,
             next_tick_us: 0,
+            thresholds: Default::default(),
         }
     }
 
@@ -162,9 +163,9 @@ impl Transactions {
         self.mailbox.send(coordinator, Message::Resume { client });
     }
 
-    /// Answers a [`TransactionEvent::List`]. The error is the transaction's reply.
-    pub(in crate::shard) fn on_listing(&mut self, token: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
-        self.mailbox.send_to_self(Message::Listed { number: token, keys });
+    /// Answers a [`TransactionEvent::LookUp`]. The error is the transaction's reply.
+    pub(in crate::shard) fn on_finding(&mut self, token: u64, finding: Result<Finding, Vec<u8>>) {
+        self.mailbox.send_to_self(Message::Found { number: token, finding: finding.map(Arc::new) });
     }
 
     /// Reports the failure of a task without a client.
@@ -203,6 +204,7 @@ impl<D: Disk> Execution<D> {
             self.transactions.records.is_due = true;
             self.transactions.local.is_due = true;
             self.renew_locks(core);
+            self.transactions.abandon_late_relocks(core);
             self.transactions.tick_outcomes(core, answers);
             self.tick_intent_reads(core, answers);
         }
@@ -231,7 +233,7 @@ impl<D: Disk> Execution<D> {
             }
             Message::Resume { client } => transactions.scheduler.resume(client),
             Message::Event(event) => transactions.events.push_back(event),
-            Message::Listed { number, keys } => self.transactions.on_listed(core, number, keys),
+            Message::Found { number, finding } => self.transactions.on_found(core, number, finding),
             Message::Lock(request) => self.on_lock(core, &request),
             Message::Locked { number, key, grant } => self.transactions.on_locked(core, number, &key.borrow(), grant),
             Message::Contended { number, hash, contention } => {
@@ -246,10 +248,12 @@ impl<D: Disk> Execution<D> {
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
             Message::Local(message) => self.on_local_message(core, answers, message),
-            Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
+            Message::Prepare { id, hash, result, is_optimistic } => {
+                self.on_prepare(core, id, hash, *result, is_optimistic)
+            }
             Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),
-            Message::Finish { id, hash, decision } => self.on_finish(core, id, hash, decision),
+            Message::Finish { id, hash, decision, is_large } => self.on_finish(core, id, hash, decision, is_large),
             Message::Clean { key, batch } => transactions.cleanups.push(key, CleanupWaiter::Entry(batch)),
             Message::Cleaned { number, is_clean } => self.transactions.on_cleaned(core, number, is_clean),
             Message::Inquire { id, origin } => self.transactions.on_inquire(core, answers, id, origin),

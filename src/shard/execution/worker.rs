@@ -1,5 +1,6 @@
 //! Runs long commands of a cluster node on a separate thread, one at a time for each core. A core that ran them itself
-//! would lose the lease of its Paxos round, and then its links. A standalone node has neither, and runs them on the core.
+//! would lose the lease of its Paxos round, and then its links. A standalone node has neither, and runs them on the core,
+//! except a script that has to pause for its keys.
 //!
 //! A command is long if it brings very many elements, or if its first run, which is discarded, has shown that.
 //!
@@ -161,7 +162,8 @@ impl Worker {
 
     fn start(&mut self, core: &mut Core, work: Work) {
         assert!(!std::mem::replace(&mut self.is_busy, true), "the thread runs one command at a time");
-        core.counts.add(Metric::LongCommands, 1);
+        let is_resumed = matches!(&work, Work::Pass(pass) if pass.is_resumed());
+        core.counts.add(Metric::LongCommands, u64::from(!is_resumed));
         self.next = Some(LongJob(work));
     }
 

@@ -15,6 +15,7 @@ use annulus_net::resp::writer;
 
 use super::scheduler::{Receiver, Scheduler, Sender};
 use crate::commands::survey::trace::Span;
+use crate::commands::transaction::Finding;
 use crate::node::Node;
 use crate::node::core_map::CoreMap;
 use crate::node::shared::admin_request::AdminRequest;
@@ -158,8 +159,8 @@ pub(in crate::shard) enum Call {
     EndRecording { trace: u64, spans: Sender<Vec<Span>> },
     /// Answers the command that began the job.
     Reply { to: ReplyTo, reply: Vec<u8> },
-    /// Gives the transaction with this token the keys that its script lists.
-    ScriptKeys { token: u64, keys: Result<Vec<Vec<u8>>, ErrorReply> },
+    /// Gives the transaction with this token the answer to its script's lookup.
+    Found { token: u64, finding: Result<Finding, ErrorReply> },
 }
 
 #[derive(Default)]

@@ -223,7 +223,7 @@ impl Shape {
             Path::Atomic(AtomicOptions { may_fall_back, without_majority, is_exclusive, has_script })
         };
         let routed = if self.has_new_script { Path::Exclusive } else { Path::Routed };
-        let fits = self.keys <= limits::TRANSACTION_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
+        let fits = self.keys <= limits::BATCH_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
         match mode {
             _ if self.is_atomic_only => atomic(false),
             _ if self.keys <= 1 => routed,

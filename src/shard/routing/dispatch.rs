@@ -20,7 +20,7 @@ use crate::config::QuorumConfig;
 use crate::limits;
 use crate::node::slot;
 use crate::node::telemetry::metrics::Metric;
-use crate::node::view::coverage::{CursorForm, Extent, Position};
+use crate::node::view::coverage::Extent;
 use crate::node::view::topology;
 use crate::shard::clients::replies::ReplyKind;
 use crate::shard::clients::session::Requester;
@@ -28,7 +28,6 @@ use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::Execution;
 use crate::shard::execution::request::{Reply, ReplyTo, Request};
-use crate::shard::execution::scan::step_until;
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::ErrorReply;
 use crate::shard::links::Links;
@@ -524,29 +523,6 @@ impl<D: Disk> Dispatch<'_, D> {
         let client = &self.requester.client;
         let request = Request::new(row, client.reply_as(), client.database, partition, args);
         self.routing.run_on(self.core, core, &request, to);
-    }
-
-    /// SCAN: to the core of the partition that its cursor names.
-    #[inline(never)]
-    fn route_cursor(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
-        let options = crate::commands::scan_options::parse(args)?;
-        let position = Position::from_cursor(options.cursor, self.core.map.partitions(), CursorForm::Client)
-            .ok_or("ERR invalid cursor")?;
-        self.count_pattern(options.pattern.unwrap_or_default());
-        if !self.core.cluster.is_standalone() {
-            return self.route_wide_scan(row, args, position);
-        }
-        let to = self.requester.reserve();
-        let partition = u16::try_from(position.partition).expect("partitions are at most 16384");
-        let map = &self.core.map;
-        if self.extent() == Extent::Core {
-            // On a core's port the walk ends with that core's partitions.
-            let core = if options.cursor == 0 { self.core.number } else { map.core_of(partition) };
-            self.give(core, row, step_until(map.owned(core).end), args, to);
-        } else {
-            self.give(map.core_of(partition), row, partition, args, to);
-        }
-        Ok(())
     }
 
     /// Begins the command after the client's earlier replies. Its later commands wait for this one.

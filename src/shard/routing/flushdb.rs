@@ -8,28 +8,31 @@
 //! The fast path applies only to database 0, which is nearly always the only one. On a standalone node each core
 //! decides on it by itself; the members of a cluster decide together ([`annulus_cluster::control_plane::flushall`]).
 //! Otherwise each key is deleted as a client would delete it, so that all its replicas get the tombstone. One replica
-//! may lack a key, so the walk is made once for each position in the preference list. Keys that are written meanwhile
-//! may survive. Deletes that end in doubt are retried: during a rebalance a long walk nearly always meets a change of
+//! may lack a key, so the walk visits every node, and after a change of the view all go on from the same position. Keys
+//! that are written meanwhile may survive. Deletes that end in doubt are retried: during a rebalance a long walk nearly always meets a change of
 //! acceptors.
 //!
 //! Invariant: no other command of the client runs concurrently, so its earlier writes are deleted and its later ones
 //! are not.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
 
 use super::dispatch::Dispatch;
+use super::gather;
 use super::key_query::{KeyList, Query, Step};
-use super::scan::StepResult;
-use super::{gather, scan};
 use crate::commands::events::OF_FLUSHDB;
 use crate::commands::table::Gather as GatherKind;
 use crate::limits;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
-use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Position};
+use crate::node::view::coverage::{self, Position};
+use crate::peers::core_inbox::PeerCore;
 use crate::shard::clients::replies::ReplyKind;
 use crate::shard::execution::scan::UNPURGED;
 use crate::shard::jobs::JobResult;
@@ -57,13 +60,7 @@ async fn flushdb(io: Io, query: Query) -> JobResult {
     if query.database == Database::ZERO && flush_if_only_database(&io, &query).await? {
         return Ok(writer::OK.to_vec());
     }
-    for replica in 0.. {
-        flush_replica(&io, &query, replica).await?;
-        let cluster = &io.view().cluster;
-        if cluster.is_standalone() || replica + 1 >= cluster.view.copies {
-            break;
-        }
-    }
+    delete_all(&io, &query).await?;
     Ok(writer::OK.to_vec())
 }
 
@@ -82,55 +79,64 @@ async fn flush_if_only_database(io: &Io, query: &Query) -> Result<bool, ErrorRep
     Ok(reply == b":0\r\n" || reply == writer::OK)
 }
 
-/// Deletes the keys that the replicas at one position of the preference lists have.
-async fn flush_replica(io: &Io, query: &Query, replica: usize) -> Result<(), ErrorReply> {
-    let mut view_number = io.view().cluster.view.number;
-    let mut coverage = coverage_of(&io.view(), replica)?;
+/// Deletes the keys that any replica has.
+async fn delete_all(io: &Io, query: &Query) -> Result<(), ErrorReply> {
+    let end = Position::at(io.view().map.partitions());
+    let mut view_number = None;
+    // All replicas have been walked up to `from`, and each node up to its own position.
     let mut from = Position::at(0);
-    loop {
-        let (keys, cursor) = find_keys(io, query, &coverage, from).await?;
-        delete(io, query, &keys).await?;
-        if cursor == 0 {
-            return Ok(());
-        }
+    let mut reached = BTreeMap::new();
+    while from < end {
         let core = io.view();
-        from = Position::from_cursor(cursor, core.map.partitions(), CursorForm::Client).expect("a walk has made it");
-        if view_number != core.cluster.view.number {
-            view_number = core.cluster.view.number;
-            coverage = coverage_of(&core, replica)?;
+        if view_number.replace(core.cluster.view.number) != Some(core.cluster.view.number) {
+            reached = nodes_to_walk(&core)?.into_iter().map(|node| (node, from)).collect();
         }
+        let behind = reached.iter().filter(|(_, position)| **position == from).map(|(node, _)| *node);
+        let steps: Vec<_> = behind.map(|node| step_of(&core, node, from)).collect();
+        let lister = with_expired_keys(&core, query);
+        let replies =
+            io.send_all(steps.iter().map(|(peer, step)| lister.step_part(&core, *peer, *step)).collect()).await;
+        let mut found = Vec::new();
+        for ((peer, step), reply) in steps.into_iter().zip(&replies) {
+            ErrorReply::check(reply)?;
+            let reply = step.read_reply(&core, peer, reply);
+            reached.insert(peer.node, reply.reached);
+            found.push(KeyList::of_step(&reply));
+        }
+        let keys: BTreeSet<_> = found.iter().flat_map(KeyList::iter).collect();
+        for keys in Vec::from_iter(keys).chunks(limits::SCAN_STEP_KEYS_MAX) {
+            delete(io, query, keys).await?;
+        }
+        from = *reached.values().min().expect("this node is walked");
     }
+    Ok(())
 }
 
-fn coverage_of(core: &CoreView, replica: usize) -> Result<Coverage, ErrorReply> {
+fn nodes_to_walk(core: &CoreView) -> Result<BTreeSet<NodeId>, ErrorReply> {
     let view = &core.cluster.view;
     // With a majority of the replicas, the walks meet every acknowledged write.
     let missing_max = if core.cluster.is_cut_off { view.copies } else { view.copies.saturating_sub(1) / 2 };
-    Coverage::of_replica(view, &core.map, replica, missing_max).ok_or_else(|| ErrorReply::new(TOO_FEW_OWNERS))
+    let mut nodes = coverage::replica_nodes(view, &core.map, missing_max).ok_or(TOO_FEW_OWNERS)?;
+    nodes.insert(view.own);
+    Ok(nodes)
 }
 
-/// The next keys from a position on, and the cursor behind them.
-async fn find_keys(io: &Io, query: &Query, coverage: &Coverage, from: Position) -> Result<(KeyList, u64), ErrorReply> {
-    let mut query = query.clone();
-    let cluster = &io.view().cluster;
-    // Other nodes judge expiry by their own clocks, so they list expired keys too.
-    if !cluster.is_standalone() && cluster.view.routes.supports(Feature::ExpiredKeyScans) {
-        query.of_type = Some(UNPURGED);
-    }
-    let list_step = async |peer, step: Step| {
-        let reply = io.send(query.step_part(&io.view(), peer, step)).await;
-        ErrorReply::check(&reply)?;
-        let reply = step.read_reply(&io.view(), peer, &reply);
-        Ok(StepResult::new(step, KeyList::of_step(&reply), reply.reached, false))
-    };
-    scan::walk(BaseScan::new(from, None, limits::SCAN_STEP_KEYS_MAX), coverage, list_step).await
+/// The step from a position to the end of the node's core that has it.
+fn step_of(core: &CoreView, node: NodeId, from: Position) -> (PeerCore, Step) {
+    let view = &core.cluster.view;
+    let first = u16::try_from(from.partition).expect("at most 16384 partitions");
+    let end = coverage::core_end(view, &core.map, node, first, core.map.partitions());
+    (coverage::core_at(view, &core.map, node, first), Step { from, end, count: limits::SCAN_STEP_KEYS_MAX })
+}
+
+/// Other nodes judge expiry by their own clocks, so they list expired keys too.
+fn with_expired_keys(core: &CoreView, query: &Query) -> Query {
+    let is_known = !core.cluster.is_standalone() && core.cluster.view.routes.supports(Feature::ExpiredKeyScans);
+    Query { of_type: is_known.then_some(UNPURGED), ..query.clone() }
 }
 
 /// Deletes keys, and repeats that while it ends in doubt.
-async fn delete(io: &Io, query: &Query, keys: &KeyList) -> Result<(), ErrorReply> {
-    if keys.is_empty() {
-        return Ok(());
-    }
+async fn delete(io: &Io, query: &Query, keys: &[&[u8]]) -> Result<(), ErrorReply> {
     let mut repeats = 0;
     loop {
         let parts = keys.iter().map(|key| delete_part(&io.view(), query, key)).collect();

@@ -92,10 +92,6 @@ impl KeyList {
         self.count
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
     pub(super) fn bytes(&self) -> usize {
         self.encoded.len()
     }

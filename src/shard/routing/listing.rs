@@ -6,7 +6,7 @@
 //!
 //! Invariant: a disputed key is listed only if such a read has found it, and left out only if one has found it absent.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::{NodeId, PartitionId};
@@ -89,13 +89,14 @@ impl Listing {
         Self::new(core, query, Span::Range(pages), partitions)
     }
 
-    /// One step of SCAN, which ends early where the replicas change. The error is the reply.
+    /// One step of SCAN. It asks one core of each replica, so it ends early where any node's core changes. The error is
+    /// the reply.
     pub(super) fn of_step(core: &CoreView, query: Query, step: Step) -> Result<Self, String> {
-        let replicas =
-            |partition| BTreeSet::from_iter(coverage::replica_cores(&core.cluster.view, &core.map, partition));
+        let view = &core.cluster.view;
         let first = u16::try_from(step.from.partition).expect("at most 16384 partitions");
-        let end = (first + 1..).find(|next| u32::from(*next) == step.end || replicas(*next) != replicas(first));
-        let end = end.expect("a step ends behind its first partition");
+        let nodes = view.members.iter().map(|member| member.node).chain([view.own]);
+        let end = nodes.fold(step.end, |end, node| coverage::core_end(view, &core.map, node, first, end));
+        let end = u16::try_from(end).expect("at most 16384 partitions");
         Self::new(core, query, Span::Step(Step { end: end.into(), ..step }), first..end)
     }
 
@@ -265,6 +266,12 @@ impl Listing {
                 Span::All | Span::Range(_) => Some(&reply[..]),
             };
             keys.extend(list.and_then(array_items).into_iter().flatten().filter_map(read_bulk).map(|key| (key, *node)));
+        }
+        if matches!(self.span, Span::Step(_)) {
+            // A step walks through all its partitions, also those of which a node has only an outdated copy.
+            let is_replica =
+                |key, node| self.answered.get(&core.partition_of(key)).is_some_and(|it| it.contains(&node));
+            keys.retain(|(key, node)| is_replica(key, *node));
         }
         keys.sort_unstable();
         let mut wanted = usize::MAX;

@@ -5,6 +5,7 @@ use annulus_engine::Disk;
 use super::dispatch::{Dispatch, DispatchResult};
 use crate::commands::Args;
 use crate::commands::client_state::Buffers;
+use crate::commands::connection::subscriber_counts::SubscriberQuery;
 use crate::commands::session::{self, Answer, SessionCommand};
 use crate::commands::table::{Command, Row};
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Operation};
@@ -19,6 +20,9 @@ impl<D: Disk> Dispatch<'_, D> {
     #[inline(never)]
     pub(super) fn answer(&mut self, row: &'static Row, args: Args<'_>) -> DispatchResult {
         let command = row.command().expect("refused rows were answered");
+        if let Some(Ok(query)) = SubscriberQuery::parse(command, args) {
+            return self.count_subscribers(command, query, args);
+        }
         let mut out = std::mem::take(&mut self.routing.scratch);
         out.clear();
         match command {

@@ -22,7 +22,7 @@ use crate::commands::table::{Command, Gather as GatherKind, Row};
 use crate::limits;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::slot;
-use crate::node::view::coverage::{Coverage, Extent, PartitionSet, core_at};
+use crate::node::view::coverage::{Extent, PartitionSet, core_at};
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::execution::request::ReplyTo;
 
@@ -68,7 +68,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let extent = self.extent();
         self.check_sendable(1, args)?;
         if extent == Extent::Cluster {
-            self.cluster_coverage()?;
+            self.core.cluster.listing_coverage()?;
         }
         let coverage = self.core.cluster.coverage();
         let is_listed = |partition: &u16| match extent {
@@ -95,7 +95,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Runs a part of the command on every covering core of the cluster.
     fn route_to_all(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) -> DispatchResult {
-        let listing = self.cluster_coverage()?;
+        let listing = self.core.cluster.listing_coverage()?;
         let names_partitions = self.can_name_partitions();
         let coverage = if names_partitions { listing } else { Arc::clone(self.core.cluster.coverage().all()) };
         let cores = coverage.cores();
@@ -113,12 +113,6 @@ impl<D: Disk> Dispatch<'_, D> {
             self.give_at(*peer, row, 0, &args, ReplyTo::Gather { gather, part });
         }
         Ok(())
-    }
-
-    /// The cores that list the whole cluster. Fails if a partition has no reachable replica.
-    pub(super) fn cluster_coverage(&self) -> Result<Arc<Coverage>, String> {
-        let listing = self.core.cluster.coverage().listing().cloned();
-        listing.map_err(|missing| format!("NOQUORUM no replica of partition {missing} is reachable"))
     }
 
     /// Routes a command on a slot to the core that covers it.

@@ -3,6 +3,7 @@
 
 use super::nodes::Fleet;
 use super::*;
+use crate::node::telemetry::metrics::Metric;
 
 fn last(mut replies: Vec<String>) -> String {
     replies.pop().unwrap()
@@ -123,13 +124,14 @@ fn beside_an_older_member_only_new_forms_are_refused() {
 }
 
 #[test]
-fn beyond_the_key_limit_only_auto_runs_key_by_key() {
+fn only_auto_runs_a_multi_of_very_many_keys_key_by_key() {
     let mut cluster = Cluster::new(1, 0);
     let client = cluster.connect(0);
-    let keys: String = (0..crate::limits::TRANSACTION_KEYS_MAX).map(|number| format!(" k{number}")).collect();
-    for (mode, reply) in [("strict", "-ERR a transaction has at most 10000 keys"), ("auto", "*2|:1|:0|")] {
+    let keys: String = (0..crate::limits::BATCH_KEYS_MAX).map(|number| format!(" k{number}")).collect();
+    for (mode, reply, fallbacks) in [("strict", "*2|:1|:0|", 0), ("auto", "*2|:2|:0|", 1)] {
         let commands = format!("CONFIG SET transactions {mode}; MULTI; INCR n; EXISTS{keys}; EXEC");
-        let said = last(cluster.ask(client, &commands));
-        assert!(said.starts_with(reply), "{mode}: {said}");
+        assert_eq!(last(cluster.ask(client, &commands)), reply, "{mode}");
+        cluster.ask(client, "INFO server");
+        assert_eq!(cluster.node.metrics.sum(Metric::TransactionFallbacks), fallbacks);
     }
 }

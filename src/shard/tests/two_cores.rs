@@ -213,7 +213,9 @@ fn a_full_queue_blocks_the_client_and_nothing_is_lost() {
 #[test]
 #[ignore = "slow"]
 fn a_scan_over_deleted_keys_gives_the_core_back() {
-    let mut cluster = Cluster::new(1, 0);
+    // The tombstones would go with their segment.
+    let one_segment = Limits { segment_bytes_min: 64 << 20, segment_bytes_max: 64 << 20, ..limits() };
+    let mut cluster = Cluster::open(MemoryDisk::new(1), 1, 0, one_segment, 1);
     let client = cluster.connect(0);
     for number in 0..3 * crate::limits::SCAN_LOOKS {
         cluster.expect(client, &format!("SET {number} v; DEL {number}"), &["+OK|", ":1|"]);

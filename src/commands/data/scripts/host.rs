@@ -51,7 +51,7 @@ pub(crate) trait ScriptKeys {
 
     fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop>;
 
-    /// PUBLISH, SPUBLISH, SELECT, KEYS or SCAN.
+    /// PUBLISH, SPUBLISH, or a command for which [`reads_without_key`] is true.
     fn run_keyless(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop>;
 }
 
@@ -189,6 +189,13 @@ impl<K: ScriptKeys> Host for Caller<'_, K> {
     }
 }
 
+fn reads_without_key(command: Command) -> bool {
+    use Command::{PubSubChannels, PubSubNumPat, PubSubNumSub, PubSubShardChannels, PubSubShardNumSub};
+    matches!(command, Command::Select | Command::Info)
+        || matches!(command, Command::Keys | Command::Scan | Command::RandomKey | Command::DbSize)
+        || matches!(command, PubSubChannels | PubSubNumPat | PubSubNumSub | PubSubShardChannels | PubSubShardNumSub)
+}
+
 /// This clock stands still while the thread waits for a CPU, so a busy machine or a CPU quota ends no script.
 pub(crate) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
@@ -224,7 +231,7 @@ impl<K: ScriptKeys> Caller<'_, K> {
             (Some(Command::Time), _) => server::write_time(reply.out, now_ms),
             (Some(Command::Ping), [_]) => writer::simple(reply.out, "PONG"),
             (Some(Command::Ping | Command::Echo), [_, text]) => writer::bulk(reply.out, text),
-            (Some(Command::Select | Command::Keys | Command::Scan), _) => self.keys.run_keyless(row, args, reply)?,
+            (Some(command), _) if reads_without_key(command) => self.keys.run_keyless(row, args, reply)?,
             _ if !is_data && !publishes => return Err("ERR This Redis command is not allowed from script".into()),
             _ if (row.writes() || publishes) && !self.may_write => {
                 return Err("ERR Write commands are not allowed from read-only scripts.".into());

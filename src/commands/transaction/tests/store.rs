@@ -16,8 +16,13 @@ use crate::commands::growth::GrowthLimit;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::commands::scripts::Scripts;
-use crate::commands::transaction::{Ending, KeyResult, LockedKey, Needs, Statement, Transaction, Workspace};
+use crate::commands::transaction::{
+    Allowance, Ending, Finding, KeyOrder, KeyResult, Listing, LockedKey, Lookup, Needs, NodeFacts, Statement,
+    Transaction, Workspace,
+};
 use crate::commands::{glob, table};
+
+const ORDER: KeyOrder = KeyOrder { hash_key: [7; 16], partitions: 64 };
 
 /// Commands between `; `. One that begins with `lua ` is a script without declared keys, in which `r` is `redis.call`.
 pub(super) fn transaction(text: &str) -> Transaction {
@@ -82,6 +87,7 @@ pub(super) struct Store {
     pub(super) growth_limit: Option<GrowthLimit>,
     pub(super) default_ttl_ms: u64,
     pub(super) scripts: Scripts,
+    pub(super) memory_bytes: usize,
     /// What the last call of [`Store::run`] has supplied.
     pub(super) supplied: Vec<Needs>,
     pub(super) batches: usize,
@@ -97,6 +103,7 @@ impl Store {
             growth_limit: None,
             default_ttl_ms: 0,
             scripts: Scripts::new(Arc::default(), 60_000),
+            memory_bytes: 192 << 20,
             supplied: Vec::new(),
             batches: 0,
             locks: 0,
@@ -118,7 +125,9 @@ impl Store {
     }
 
     pub(super) fn begin(&mut self, transactions: &[Arc<Transaction>]) -> Workspace {
-        let mut workspace = Workspace::new(transactions.to_vec(), 1);
+        let node =
+            NodeFacts { allowance: Allowance::of(self.memory_bytes), order: ORDER, subscribed: Default::default() };
+        let mut workspace = Workspace::new(transactions.to_vec(), 1, node);
         for name in transactions.iter().flat_map(|transaction| &transaction.keys) {
             workspace.insert(name, Ok(self.lock(name)));
         }
@@ -159,13 +168,32 @@ impl Store {
             }
             workspace.put_tree(name, open, None);
         }
-        if let Some((database, pattern)) = &needs.listing {
-            let found = self.records.iter().filter(|(name, it)| it.value.is_some() && glob::matches(pattern, name));
-            workspace.add_listing(*database, pattern, found.map(|(name, _)| name.clone()).collect());
+        if let Some(lookup) = needs.lookup.clone() {
+            workspace.add_finding(Arc::new(self.look_up(lookup)));
         }
         self.scripts.slice.take_if(|_| needs.thread);
         self.supplied.push(needs);
         assert!(self.supplied.len() < 1000, "the batch does not end: {:?}", self.supplied.last());
+    }
+
+    fn look_up(&self, lookup: Lookup) -> Finding {
+        let live = self.records.iter().filter_map(|(name, record)| Some((name, record.value.as_deref()?)));
+        let query = match lookup {
+            Lookup::Keys(query) => query,
+            Lookup::Size(database) => return Finding::Size(database, live.count() as i64),
+            other => panic!("the store has no {other:?}"),
+        };
+        let mut rest: Vec<_> = live.map(|(name, bytes)| (ORDER.cursor_of(name), name, bytes)).collect();
+        rest.retain(|(cursor, ..)| *cursor >= query.cursor);
+        rest.sort_unstable();
+        let count = query.count.unwrap_or(usize::MAX);
+        let next_cursor = rest.get(count).map_or(0, |(cursor, ..)| *cursor);
+        rest.truncate(count);
+        rest.retain(|(_, name, bytes)| {
+            glob::matches(&query.pattern, name) && query.of_type.is_none_or(|name| name == value::type_name(bytes))
+        });
+        let keys = rest.into_iter().map(|(_, name, _)| name.clone()).collect();
+        Finding::Keys(Listing::new(query, ORDER, keys, next_cursor))
     }
 
     fn checkpoint(&mut self, name: &[u8], tree: &mut Tree) {

@@ -70,6 +70,12 @@ impl LockSet {
         self.awaited.clone_from(&self.held);
     }
 
+    /// Whether it is blocked, and holds a higher key that another batch awaits.
+    #[must_use]
+    pub fn must_yield(&self) -> bool {
+        self.blocked.first().is_some_and(|blocked| self.awaited.range(blocked..).next().is_some())
+    }
+
     /// Takes the next lock to release. It is requested again later.
     pub fn next_to_yield(&mut self) -> Option<u128> {
         let key = *self.awaited.range(self.blocked.first()?..).next()?;

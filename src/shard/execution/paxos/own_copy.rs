@@ -41,7 +41,7 @@ pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
 
 /// Whether an object is empty, or has one version that needs no other key and no other round.
 #[inline(always)]
-fn is_self_contained(object: &ReadObject<'_>) -> bool {
+pub(in crate::shard::execution) fn is_self_contained(object: &ReadObject<'_>) -> bool {
     if object.encoded().is_empty() {
         return true;
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::commands::transaction::Allowance;
 use crate::node::shared::memory_budget::{MemoryBudget, Reservation};
 use crate::shard::core::Core;
 
@@ -11,13 +12,22 @@ use crate::shard::core::Core;
 const LOCAL_COPIES: usize = 2;
 const REPLICATED_COPIES: usize = 4;
 const PAGE_COPIES: usize = 2;
+/// Keys with small values need no reservation below this sum.
+const UNRESERVED_KEY_BYTES: usize = 4 << 20;
+
+pub(super) fn allowance(core: &Core) -> Allowance {
+    Allowance::of(core.node.memory_budget.command_bytes_max())
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     /// Of the key with this hash.
     Record(u128),
     Pages(u128),
-    Replies,
+    /// The sum of the keys and their small values.
+    Keys,
+    /// The replies, and the largest changes.
+    Results,
 }
 
 #[derive(Debug, Default)]
@@ -27,7 +37,7 @@ struct Account {
     needed_bytes: usize,
     /// A participant was refused.
     is_short: bool,
-    /// The need is a lower bound, because a fetch has stopped early.
+    /// The need is a lower bound, because a fetch or a script has stopped early.
     is_open_ended: bool,
 }
 
@@ -83,9 +93,21 @@ impl BatchMemory {
         bytes < self.0.large_bytes || self.try_add(Part::Pages(hash), PAGE_COPIES * bytes)
     }
 
-    /// Returns whether the batch may commit with these replies.
-    pub(super) fn try_add_replies(&self, bytes: usize) -> bool {
-        bytes < self.0.large_bytes || self.try_add(Part::Replies, bytes)
+    /// The memory of a locked value that has no reservation of its own.
+    pub(super) fn unreserved_value_bytes(&self, bytes: usize) -> usize {
+        if bytes < self.0.large_bytes { self.0.record_copies * bytes } else { 0 }
+    }
+
+    /// Returns whether the batch may lock keys that take so many bytes in all.
+    #[inline]
+    pub(super) fn try_add_keys(&self, bytes: usize) -> bool {
+        bytes < UNRESERVED_KEY_BYTES || self.try_add(Part::Keys, bytes)
+    }
+
+    /// Returns whether the batch may commit with these replies and changes.
+    pub(super) fn try_add_results(&self, reply_bytes: usize, change_bytes: usize) -> bool {
+        let bytes = reply_bytes + Allowance::reserved_for_changes(change_bytes);
+        bytes < self.0.large_bytes || self.try_add(Part::Results, bytes)
     }
 
     fn try_add(&self, part: Part, bytes: usize) -> bool {
@@ -97,7 +119,7 @@ impl BatchMemory {
         let may_grow = !account.is_short && account.needed_bytes <= self.bytes_max();
         let reservation = account.reservation.get_or_insert_with(|| Reservation::empty(&self.0.budget));
         account.is_short = !(may_grow && reservation.try_grow(account.needed_bytes));
-        account.is_open_ended |= account.is_short && matches!(part, Part::Pages(_));
+        account.is_open_ended |= account.is_short && matches!(part, Part::Pages(_) | Part::Keys);
         !account.is_short
     }
 

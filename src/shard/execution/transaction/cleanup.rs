@@ -4,7 +4,7 @@
 //! Invariant: an entry is removed only after a round on each of its keys, begun after the commit, has chosen a state without
 //! its intent.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -32,7 +32,14 @@ use crate::shard::execution::trees::PendingCheckpoint;
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
 const DELAY_US: u64 = 5_000;
 const BUSY_DELAY_US: u64 = 100_000;
+/// As a due time, it stands for the end of the key's lock.
+const UNLOCKED: u64 = u64::MAX;
 const IN_FLIGHT_MAX: usize = 256;
+
+/// Whether a batch writes so many keys that it gets a commit record of its own, and its cleanups yield to all others.
+pub(super) fn is_large(written_keys: usize) -> bool {
+    written_keys > limits::BATCH_KEYS_MAX
+}
 
 /// Who learns the result of a cleanup.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +55,7 @@ struct Delayed {
     waiter: CleanupWaiter,
     since_us: u64,
     due_us: u64,
+    is_large: bool,
 }
 
 /// The checkpoint of an after-image. While the intent is stored, a crash or a snapshot may need the before-image's pages
@@ -63,6 +71,7 @@ struct DeferredCheckpoint {
 struct Entry {
     id: BatchId,
     keys: usize,
+    is_large: bool,
     /// `None` after a failure, which leaves the entry to the sweeper.
     removal: Option<RecordChange>,
     /// That of the batch, because the cleanups load and write its values again.
@@ -76,6 +85,8 @@ pub(super) struct Cleanups {
     checkpoints: BTreeMap<u128, DeferredCheckpoint>,
     timers: VecDeque<(u64, u128)>,
     ready: VecDeque<(OwnedKey, CleanupWaiter)>,
+    /// Those of large batches.
+    bulk: VecDeque<(OwnedKey, CleanupWaiter)>,
     in_flight: usize,
     /// By the numbers of their batches.
     entries: BTreeMap<u64, Entry>,
@@ -86,23 +97,38 @@ pub(super) struct Cleanups {
 
 impl Cleanups {
     pub(super) fn is_empty(&self) -> bool {
-        self.delayed.is_empty() && self.ready.is_empty() && self.in_flight == 0 && self.entries.is_empty()
+        self.delayed.is_empty()
+            && self.ready.is_empty()
+            && self.bulk.is_empty()
+            && self.in_flight == 0
+            && self.entries.is_empty()
     }
 
     /// Whether further batches have to wait. Each commit writes the names of all keys that await their cleanup.
     pub(super) fn has_backlog(&self) -> bool {
-        self.awaited_keys >= limits::TRANSACTION_KEYS_MAX
+        self.awaited_keys >= limits::BATCH_KEYS_MAX
     }
 
     /// Schedules the cleanup of a key that is still locked, so that all its later rounds follow the decision.
-    pub(super) fn schedule(&mut self, core: &Core, key: &Key<'_>, waiter: CleanupWaiter) {
+    pub(super) fn schedule(&mut self, core: &Core, key: &Key<'_>, waiter: CleanupWaiter, is_large: bool) {
         let since_us = core.now_us();
         let due_us = core.now_us() + DELAY_US;
         self.timers.push_back((due_us, key.hash));
         if let Some(earlier) =
-            self.delayed.insert(key.hash, Delayed { key: OwnedKey::of(key), waiter, since_us, due_us })
+            self.delayed.insert(key.hash, Delayed { key: OwnedKey::of(key), waiter, since_us, due_us, is_large })
         {
-            self.push(earlier.key, earlier.waiter);
+            self.enqueue(earlier);
+        }
+    }
+
+    /// Schedules the cleanup that has waited for the end of a key's lock.
+    #[inline]
+    pub(super) fn on_unlocked(&mut self, hash: u128) {
+        if let btree_map::Entry::Occupied(delayed) = self.delayed.entry(hash)
+            && delayed.get().due_us == UNLOCKED
+        {
+            let delayed = delayed.remove();
+            self.enqueue(delayed);
         }
     }
 
@@ -112,6 +138,11 @@ impl Cleanups {
             let key = OwnedKey::of(&round.target().key);
             self.checkpoints.insert(round.hash, DeferredCheckpoint { key, checkpoint, dot, birth });
         }
+    }
+
+    fn enqueue(&mut self, Delayed { key, waiter, is_large, .. }: Delayed) {
+        let queue = if is_large { &mut self.bulk } else { &mut self.ready };
+        queue.push_back((key, waiter));
     }
 
     pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter) {
@@ -139,8 +170,11 @@ impl Cleanups {
         removal: RecordChange,
         memory: Option<Reservation>,
     ) {
-        self.awaited_keys += keys;
-        self.entries.insert(number, Entry { id, keys, removal: Some(removal), _memory: memory });
+        let is_large = is_large(keys);
+        if !is_large {
+            self.awaited_keys += keys;
+        }
+        self.entries.insert(number, Entry { id, keys, is_large, removal: Some(removal), _memory: memory });
     }
 }
 
@@ -164,7 +198,7 @@ impl Transactions {
     /// Resolves an intent that the scan has found.
     pub(in crate::shard::execution) fn sweep_intent(&mut self, key: &Key<'_>) {
         let is_known = self.is_urgent(key.hash) || self.cleanups.delayed.contains_key(&key.hash);
-        if !is_known && self.cleanups.ready.len() < limits::TRANSACTION_KEYS_MAX {
+        if !is_known && self.cleanups.ready.len() < limits::BATCH_KEYS_MAX {
             self.cleanups.push(OwnedKey::of(key), CleanupWaiter::Nobody);
             self.is_active = true;
         }
@@ -196,9 +230,9 @@ impl Transactions {
     pub(super) fn on_cleaned(&mut self, core: &Core, number: u64, is_clean: bool) {
         let Self { cleanups, records, scheduler, .. } = self;
         scheduler.is_due |= cleanups.has_backlog();
-        cleanups.awaited_keys -= 1;
         let entry = cleanups.entries.get_mut(&number).expect("an entry awaits its keys");
         entry.keys -= 1;
+        cleanups.awaited_keys -= usize::from(!entry.is_large);
         if !is_clean && !mutated(Mutation::EntryDroppedEarly) {
             entry.removal = None;
         }
@@ -206,6 +240,20 @@ impl Transactions {
             && let Some(Entry { id, removal: Some(removal), .. }) = cleanups.entries.remove(&number)
         {
             records.request(core, id, removal);
+        }
+    }
+
+    /// The cleanup of a locked key waits for the end of that lock. The next attempt of a large batch may hold its keys for
+    /// many seconds, and their cleanups would leave no room for any other.
+    fn next_bulk_cleanup(&mut self) -> Option<(OwnedKey, CleanupWaiter)> {
+        loop {
+            let (key, waiter) = self.cleanups.bulk.pop_front()?;
+            if !self.locks.has(key.hash) || self.cleanups.delayed.contains_key(&key.hash) {
+                return Some((key, waiter));
+            }
+            self.cleanups
+                .delayed
+                .insert(key.hash, Delayed { key, waiter, since_us: 0, due_us: UNLOCKED, is_large: true });
         }
     }
 
@@ -220,13 +268,13 @@ impl Transactions {
             if is_busy && now_us < delayed.since_us + BUSY_DELAY_US {
                 delayed.due_us = now_us + DELAY_US;
                 cleanups.timers.push_back((delayed.due_us, hash));
-            } else if let Some(Delayed { key, waiter, .. }) = cleanups.delayed.remove(&hash) {
-                cleanups.push(key, waiter);
+            } else if let Some(delayed) = cleanups.delayed.remove(&hash) {
+                cleanups.enqueue(delayed);
             }
         }
 
         while self.cleanups.in_flight < IN_FLIGHT_MAX
-            && let Some((key, waiter)) = self.cleanups.ready.pop_front()
+            && let Some((key, waiter)) = self.cleanups.ready.pop_front().or_else(|| self.next_bulk_cleanup())
         {
             let task = self.cleanups.task(core, key.borrow(), waiter);
             if core.cluster.is_standalone() || has_majority(core, task.target()) {

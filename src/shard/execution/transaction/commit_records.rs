@@ -134,6 +134,11 @@ impl CommitRecords {
         self.is_due = true;
     }
 
+    /// Lets the next batches use another record, so that their commits need not rewrite the entry of a large one.
+    pub(super) fn leave_record(&mut self) {
+        self.preferred += 1;
+    }
+
     fn of(&mut self, partition: u16) -> &mut Register {
         self.registers.get_mut(&partition).expect("a register outlasts its round")
     }
@@ -259,7 +264,7 @@ impl Transactions {
     /// After a failed commit the next batch tries another record, because this one may be full or cut off.
     fn send_record_result(&mut self, message: Message) {
         if matches!(message, Message::Decided { decision, .. } if decision != Some(Decision::Committed)) {
-            self.records.preferred += 1;
+            self.records.leave_record();
         }
         self.mailbox.send_to_self(message);
     }

@@ -1,28 +1,26 @@
 //! Takes a batch from its first lock to its commit, and repeats it after an abort (rules TX1 and TX15).
 //!
 //! ```text
-//! Waiting ─▶ Locking ⇄ pass, perhaps OnThread ─┬─▶ Voting ─▶ Committing ─▶ reply
-//!    ▲                                         └─▶ Listing      │ abort
+//! Waiting ─▶ Locking ⇄ pass, OnThread ⇄ Paused ┬─▶ Voting ─▶ Committing ─▶ reply
+//!    ▲                                         └─▶ LookingUp    │ abort
 //!    └────────────────────────────────────────────────┴─────────┘
 //! ```
 //!
 //! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
 
+mod attempt;
 mod long_pass;
 mod two_phase;
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::Contention;
-use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::{Disk, Key};
-use annulus_object::{Database, KeyMap};
 
-use super::batch_memory::{BatchMemory, Shortage};
-use super::locks::{Grant, GrantedKeys, LockRequest};
+use super::batch_memory::{BatchMemory, Shortage, allowance};
+use super::locks::{Grant, LockRequest};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::{TransactionEvent, Transactions, refusal};
@@ -31,7 +29,8 @@ use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::Route;
 use crate::commands::transaction::{
-    Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, WithoutMajority, Workspace,
+    Ending, Finding, KeyOrder, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Refusal, RefusalKind, WithoutMajority,
+    Workspace,
 };
 use crate::config::runtime::TransactionMode;
 use crate::node::shared::memory_budget::{Place, Reservation};
@@ -40,7 +39,10 @@ use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::memory_waiters::MemoryWaiter;
 use crate::shard::execution::owned_key::{OwnedKey, key_of};
+use attempt::Attempt;
+pub(in crate::shard) use attempt::Thresholds;
 pub(in crate::shard::execution) use long_pass::LongPass;
+use long_pass::PassThread;
 use two_phase::Votes;
 
 /// After so many passes the transactions that have ended commit without the others.
@@ -54,13 +56,14 @@ const RETRY_TIMEOUTS: u64 = 4;
 const BACKOFF_US: u64 = 2_000;
 /// A batch that gets no lock for this long suspects a deadlock. The time doubles whenever it passes.
 const LOCK_TIMEOUT_US: u64 = 100_000;
-const LISTINGS_MAX: usize = 100;
+const LOOKUPS_MAX: usize = 100;
+/// So many passes of a core may pause at one time, because each keeps its Lua memory.
+const PAUSING_MAX: usize = 2;
 
-const TOO_LARGE: &str =
-    "ERR the values of a transaction's keys exceed 256 MiB; nothing was changed: use fewer keys at once";
 const NEVER_FITS: &str =
     "ERR the values of these keys do not fit into memory-limit; nothing was changed: use fewer keys at once";
-const TOO_MANY_LISTINGS: &str = "ERR a transaction lists keys by at most 100 patterns; nothing was changed";
+const TOO_MANY_LOOKUPS: &str =
+    "ERR the scripts of a transaction make too many different calls of KEYS, SCAN or INFO; nothing was changed";
 const CHANGED_MEANWHILE: &str = "BUSY the keys of this transaction keep changing; nothing was changed: send it again";
 
 enum Phase {
@@ -69,51 +72,18 @@ enum Phase {
     AwaitingMemory,
     Locking(Box<Workspace>),
     OnThread,
-    Listing(Database, Vec<u8>),
+    /// The pass waits on its thread for the key that the batch has asked for last.
+    Paused(PassThread),
+    /// It holds no lock, and awaits the answer to a script's lookup.
+    LookingUp,
     Voting(Votes),
     /// A standalone node writes the changes.
     Committing,
 }
 
-/// The state of one attempt of a batch.
-#[derive(Default)]
-struct Attempt {
-    /// The keys that it has asked for, by their hashes.
-    keys: KeyMap<OwnedKey>,
-    locks: LockSet,
-    lock_timeouts: u32,
-    progress_us: u64,
-    /// The trees that it has lent out.
-    fetches: usize,
-    passes: u32,
-    /// The time of its commands, from its first pass on.
-    now_ms: Option<u64>,
-    granted: GrantedKeys,
-    /// Its further locks do not wait for a majority to return.
-    fails_fast: bool,
-    endings: Vec<Ending>,
-}
-
-impl Attempt {
-    fn want(&mut self, key: &Key<'_>) {
-        if let Entry::Vacant(entry) = self.keys.entry(key.hash) {
-            entry.insert(OwnedKey::of(key));
-            self.locks.want(key.hash);
-        }
-    }
-
-    fn accept(&mut self, hash: u128, grant: Grant) -> LockedKey {
-        self.locks.on_answer(hash, true);
-        self.granted.add(hash, grant)
-    }
-}
-
 fn reply_bytes(ending: &Ending) -> usize {
     if let Ending::Done { replies, .. } = ending { replies.iter().map(Vec::len).sum() } else { 0 }
 }
-
-/// The keys of a database that match a pattern.
-type Listing = (Database, Vec<u8>, Arc<[Vec<u8>]>);
 
 /// Transactions that share their locks and their commit.
 pub(super) struct TransactionBatch {
@@ -128,7 +98,7 @@ pub(super) struct TransactionBatch {
     seed: u64,
     aborts: u32,
     deadline_us: Option<u64>,
-    listings: Vec<Listing>,
+    findings: Vec<Arc<Finding>>,
     /// The keys that have lacked a majority. A retry that waited for them again could lose its other locks again.
     unavailable: BTreeMap<u128, Refusal>,
     /// Its passes run on a separate thread.
@@ -154,6 +124,14 @@ impl TransactionBatch {
         workspace
     }
 
+    /// Takes the answer to a request for a lock.
+    fn supply(&mut self, name: &[u8], key: Result<LockedKey, Refusal>) {
+        match &mut self.phase {
+            Phase::Locking(workspace) => workspace.insert(name, key),
+            _ => self.attempt.arrived.push((name.to_vec(), key)),
+        }
+    }
+
     fn trace(&mut self, core: &Core, phase: &'static str) {
         for member in &mut self.members {
             member.trace(core, phase);
@@ -161,23 +139,31 @@ impl TransactionBatch {
     }
 
     /// An attempt also locks the undeclared keys that the one before it has used.
-    fn begin_attempt(&mut self, core: &Core) {
-        let used =
-            std::mem::replace(&mut self.attempt, Attempt { progress_us: core.now_us(), ..Attempt::default() }).keys;
+    fn begin_attempt(&mut self, core: &Core, hash_key: [u8; 16], thresholds: Thresholds) {
+        let used = std::mem::replace(&mut self.attempt, Attempt::new(thresholds, core.now_us())).keys;
         if !used.is_empty() || self.memory.shortage().is_some() {
             self.memory = BatchMemory::new(core, self.members.len(), self.memory.close());
         }
         self.attempt.keys.reserve(self.resources.len());
+        // An optimistic lock does not notice a write of the same value, which has to fail a WATCH.
+        for member in self.members.iter().filter(|member| !member.transaction.watched.is_empty()) {
+            for key in &member.keys {
+                self.attempt.want_leased(&key.borrow());
+            }
+        }
         for key in self.members.iter().flat_map(|member| &member.keys).chain(used.values()) {
             self.attempt.want(&key.borrow());
         }
         let transactions: Vec<_> = self.members.iter().map(|member| Arc::clone(&member.transaction)).collect();
         self.attempt.fails_fast =
             transactions.iter().all(|transaction| transaction.without_majority == WithoutMajority::PerKeyAtOnce);
-        let mut workspace = Workspace::new(transactions, self.seed).with_stopwatch(core.stopwatch);
+        let order = KeyOrder { hash_key, partitions: core.map.partitions() };
+        let subscribed = core.node.audience.all_names().clone();
+        let node = NodeFacts { allowance: allowance(core), order, subscribed };
+        let mut workspace = Workspace::new(transactions, self.seed, node).with_stopwatch(core.stopwatch);
         workspace.reserve(self.attempt.keys.len());
-        for (database, pattern, keys) in &self.listings {
-            workspace.add_listing(*database, pattern, Arc::clone(keys));
+        for finding in &self.findings {
+            workspace.add_finding(Arc::clone(finding));
         }
         self.phase = Phase::Locking(Box::new(workspace));
         self.trace(core, "lock");
@@ -205,7 +191,13 @@ impl Batches {
     pub(super) fn has_running(&self) -> bool {
         self.all
             .values()
-            .any(|batch| !matches!(batch.phase, Phase::Waiting(_) | Phase::AwaitingMemory | Phase::Listing(..)))
+            .any(|batch| !matches!(batch.phase, Phase::Waiting(_) | Phase::AwaitingMemory | Phase::LookingUp))
+    }
+
+    /// The number of passes that have begun, and may pause.
+    fn pausing(&self) -> usize {
+        let running = self.all.values().filter(|batch| matches!(batch.phase, Phase::OnThread | Phase::Paused(_)));
+        running.filter(|batch| batch.attempt.pauses > 0).count()
     }
 
     pub(super) fn has_due(&self) -> bool {
@@ -242,7 +234,7 @@ impl Batches {
             seed: core.next_random(),
             aborts: 0,
             deadline_us: None,
-            listings: Vec::new(),
+            findings: Vec::new(),
             unavailable: BTreeMap::new(),
             is_long: false,
         };
@@ -260,7 +252,10 @@ impl Batches {
 
     /// A batch that still collects locks. It is advanced next.
     fn locking(&mut self, number: u64) -> Option<&mut TransactionBatch> {
-        let batch = self.all.get_mut(&number).filter(|batch| matches!(batch.phase, Phase::Locking(_)))?;
+        let batch = self.all.get_mut(&number)?;
+        if !matches!(batch.phase, Phase::Locking(_) | Phase::OnThread | Phase::Paused(_)) {
+            return None;
+        }
         self.due.insert(number);
         Some(batch)
     }
@@ -285,7 +280,7 @@ impl Batches {
             let timeout_us = (LOCK_TIMEOUT_US + 8 * core.round_trip_us) << attempt.lock_timeouts.min(3);
             match batch.phase {
                 Phase::Waiting(_) => {}
-                Phase::Locking(_) if core.now_us() >= attempt.progress_us + timeout_us => {
+                Phase::Locking(_) | Phase::Paused(_) if core.now_us() >= attempt.progress_us + timeout_us => {
                     attempt.locks.on_timeout();
                     attempt.lock_timeouts += 1;
                     attempt.progress_us = core.now_us();
@@ -308,7 +303,7 @@ impl<D: Disk> Execution<D> {
                     continue;
                 }
                 if self.transactions.local.try_enter(core) {
-                    batch.begin_attempt(core);
+                    batch.begin_attempt(core, self.engine().hash_key(), self.transactions.thresholds);
                 } else {
                     // The FLUSHALL that has closed the gate may wait for a command that needs this memory.
                     drop(batch.memory.close());
@@ -316,6 +311,7 @@ impl<D: Disk> Execution<D> {
             }
             match batch.phase {
                 Phase::Locking(_) => self.advance(core, batch),
+                Phase::Paused(_) => self.advance_paused(core, batch),
                 _ => self.transactions.batches.keep(batch),
             }
         }
@@ -334,16 +330,12 @@ impl<D: Disk> Execution<D> {
             let key = batch.attempt.keys[&hash].clone();
             self.transactions.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
         }
-        let is_too_large = batch.attempt.granted.is_too_large();
-        if !is_too_large && !batch.attempt.locks.is_complete() {
+        if batch.attempt.has_room(&batch.memory) && !batch.attempt.locks.is_complete() {
             self.transactions.batches.keep(batch);
-        } else if !is_too_large && batch.memory.shortage().is_none() {
+        } else if batch.memory.shortage().is_none() {
             self.run_pass(core, batch);
         } else if has_ended {
             self.commit_batch(core, batch);
-        } else if is_too_large {
-            self.transactions.unlock_all(core, &mut batch, Phase::Committing);
-            self.transactions.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
         } else {
             self.transactions.unlock_all(core, &mut batch, Phase::Committing);
             self.on_shortage(core, batch);
@@ -374,7 +366,7 @@ impl<D: Disk> Execution<D> {
         let options = batch.members[0].transaction.asker;
         let mut lender = self.lender(core, own);
         let mut requests = Vec::new();
-        while !batch.attempt.granted.is_too_large()
+        while batch.attempt.has_room(&batch.memory)
             && let Some(hash) = batch.attempt.locks.next_request()
         {
             let key = batch.attempt.keys[&hash].clone();
@@ -383,11 +375,14 @@ impl<D: Disk> Execution<D> {
             {
                 batch.attempt.fails_fast = true;
                 batch.attempt.locks.on_answer(hash, false);
-                batch.workspace().insert(key.borrow().bytes, Err(refusal));
+                batch.supply(key.borrow().bytes, Err(refusal));
                 continue;
             }
-            match lender.try_lock(&key.borrow(), &batch.memory).map(|grant| batch.attempt.accept(hash, grant)) {
-                Some(locked) => batch.workspace().insert(key.borrow().bytes, Ok(locked)),
+            match lender.try_lock(&key.borrow(), &batch.memory) {
+                Some(grant) => {
+                    let locked = batch.attempt.accept(hash, grant, &batch.memory);
+                    batch.supply(key.borrow().bytes, Ok(locked));
+                }
                 None => requests.push(key),
             }
         }
@@ -396,7 +391,8 @@ impl<D: Disk> Execution<D> {
             let clients = Arc::clone(&batch.clients);
             let fails_fast = batch.attempt.fails_fast;
             let memory = batch.memory.clone();
-            let request = LockRequest { batch: own, key, options, clients, fails_fast, memory };
+            let is_optimistic = batch.attempt.optimistic.contains_key(&key.hash);
+            let request = LockRequest { batch: own, key, options, clients, fails_fast, is_optimistic, memory };
             self.transactions.mailbox.send(to, Message::Lock(request));
         }
     }
@@ -408,20 +404,22 @@ impl<D: Disk> Execution<D> {
         attempt.passes += 1;
         let now_ms =
             *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(attempt.granted.last_live_ms()));
-        if batch.is_long {
-            self.worker.queue_pass(LongPass::new(core, batch.number, workspace, now_ms));
-            self.worker.pass_thread(core, &mut self.tasks);
-            return self.transactions.batches.keep(batch);
+        if attempt.pauses > 0 && self.transactions.batches.pausing() >= PAUSING_MAX {
+            attempt.pauses = 0;
+        }
+        if batch.is_long || attempt.pauses > 0 {
+            let pass = LongPass::new(core, batch.number, workspace, now_ms, attempt.pauses);
+            return self.queue_pass(core, batch, pass);
         }
         let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
         let lock = &mut |name: &[u8]| {
             let key = lender.locate(name)?;
-            if attempt.granted.is_too_large() {
+            if !attempt.has_room(&batch.memory) {
                 return None;
             }
             let grant = lender.try_lock(&key, &batch.memory)?;
-            attempt.keys.insert(key.hash, OwnedKey::of(&key));
-            Some(attempt.accept(key.hash, grant))
+            attempt.add(&key);
+            Some(attempt.accept(key.hash, grant, &batch.memory))
         };
         core.start_timing();
         let needs = workspace.run(Scope { now_ms, ..core.scope(None) }, lock);
@@ -431,19 +429,16 @@ impl<D: Disk> Execution<D> {
 
     fn after_pass(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, needs: Option<Needs>) {
         let has_ended = batch.workspace().ended() > 0;
-        let is_slow = |needs: &Needs| needs.thread || needs.listing.is_some() || batch.attempt.passes >= PASSES_MAX;
+        let is_slow = |needs: &Needs| needs.thread || needs.lookup.is_some() || batch.attempt.passes >= PASSES_MAX;
         let Some(needs) = needs.filter(|needs| !(has_ended && is_slow(needs))) else {
             return self.commit_batch(core, batch);
         };
-        if let Some((database, pattern)) = needs.listing {
-            self.transactions.unlock_all(core, &mut batch, Phase::Listing(database, pattern.clone()));
+        if let Some(lookup) = needs.lookup {
+            self.transactions.unlock_all(core, &mut batch, Phase::LookingUp);
             drop(batch.memory.close());
             batch.trace(core, "list");
-            self.transactions.mailbox.send_to_self(Message::Event(TransactionEvent::List {
-                token: batch.number,
-                database,
-                pattern,
-            }));
+            let event = TransactionEvent::LookUp { token: batch.number, lookup };
+            self.transactions.mailbox.send_to_self(Message::Event(event));
             return self.transactions.batches.keep(batch);
         }
         let trees: Vec<_> = needs.trees.iter().map(|name| (name, batch.workspace().take_tree(name))).collect();
@@ -470,6 +465,10 @@ impl<D: Disk> Execution<D> {
         for name in &needs.keys {
             batch.attempt.want(&key_of(core, name));
         }
+        // The workspace keeps the speculated changes meanwhile. A shortage ends the attempt before its next pass.
+        let change_bytes = batch.workspace().change_bytes();
+        batch.memory.try_add_results(0, change_bytes);
+        batch.attempt.on_pass();
         batch.is_long |= needs.thread;
         batch.attempt.progress_us = core.precise_ns() / 1000;
         batch.trace(core, "lock");
@@ -484,9 +483,10 @@ impl<D: Disk> Execution<D> {
             self.transactions.unlock_all(core, &mut batch, Phase::Committing);
             return self.transactions.retry_batch(core, batch, None);
         }
+        let change_bytes = batch.workspace().change_bytes();
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
-        if !batch.memory.try_add_replies(endings.iter().map(reply_bytes).sum()) {
+        if !batch.memory.try_add_results(endings.iter().map(reply_bytes).sum(), change_bytes) {
             self.transactions.discard_results(core, results);
             return self.on_shortage(core, batch);
         }
@@ -558,8 +558,8 @@ impl Transactions {
             // A node that has no copy of the key learns its size only now.
             batch.memory.try_add_record(key.hash, grant.bytes());
         }
-        let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
-        batch.workspace().insert(key.bytes, locked);
+        let locked = grant.map(|grant| attempt.accept(key.hash, *grant, &batch.memory));
+        batch.supply(key.bytes, locked);
     }
 
     pub(in crate::shard::execution) fn on_batch_memory(&mut self, core: &Core, number: u64, reservation: Reservation) {
@@ -569,13 +569,13 @@ impl Transactions {
         self.batches.restart(batch, 0);
     }
 
-    pub(super) fn on_listed(&mut self, core: &mut Core, number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
+    pub(super) fn on_found(&mut self, core: &mut Core, number: u64, finding: Result<Arc<Finding>, Vec<u8>>) {
         let mut batch = self.batches.take(number);
-        let Phase::Listing(database, pattern) = &batch.phase else { unreachable!("the batch has asked for it") };
-        let refusal = match keys {
-            Ok(_) if batch.listings.len() >= LISTINGS_MAX => refusal(RefusalKind::Limit, TOO_MANY_LISTINGS),
-            Ok(keys) => {
-                batch.listings.push((*database, pattern.clone(), keys.into()));
+        assert!(matches!(batch.phase, Phase::LookingUp), "the batch has asked for it");
+        let refusal = match finding {
+            Ok(_) if batch.findings.len() >= LOOKUPS_MAX => refusal(RefusalKind::Limit, TOO_MANY_LOOKUPS),
+            Ok(finding) => {
+                batch.findings.push(finding);
                 return self.batches.restart(batch, 0);
             }
             Err(reply) => Refusal { kind: RefusalKind::Other, reply },

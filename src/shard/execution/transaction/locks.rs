@@ -1,11 +1,14 @@
 //! The participant's side of a lock (rule TX1). A lock is a task in its key's queue. It loads the key like any batch, lends
-//! a copy to the coordinator, and keeps the queue waiting. In a cluster it is a prepared CASPaxos round.
+//! a copy to the coordinator, and keeps the queue waiting. In a cluster it is a prepared CASPaxos round, unless it is
+//! `optimistic`.
 //!
 //! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
 
 mod granted_keys;
 mod intents;
+mod optimistic;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus_cluster::data_plane::effect::{Failure, Reach};
@@ -58,6 +61,8 @@ pub(super) struct LockRequest {
     /// The read has to show the last writes of these clients.
     pub(super) clients: Arc<[u64]>,
     pub(super) fails_fast: bool,
+    /// The lock needs no lease, if the key allows that.
+    pub(super) is_optimistic: bool,
     pub(super) memory: BatchMemory,
 }
 
@@ -132,6 +137,8 @@ struct HeldLock {
     read_ms: u64,
     voting: Option<Voting>,
     is_awaited: bool,
+    /// Its round has given up its lease after the read.
+    is_optimistic: bool,
     /// A log write has failed since the key was copied.
     is_stale: bool,
     lent_tree: Option<TreeId>,
@@ -142,31 +149,43 @@ struct HeldLock {
 
 impl HeldLock {
     fn new(batch: BatchRef, round: Round, grant: &Grant) -> Box<Self> {
-        let read_ms = grant.read_ms;
-        let lent_tree = grant.key.source.tree.as_ref().map(|open| open.tree.id());
-        let object = Vec::new();
-        let reach = Reach::Owners;
         Box::new(Self {
+            lent_tree: grant.key.source.tree.as_ref().map(|open| open.tree.id()),
+            original: grant.original,
+            version: grant.version.clone(),
+            ..Self::of_round(batch, round, grant.read_ms)
+        })
+    }
+
+    fn of_round(batch: BatchRef, round: Round, read_ms: u64) -> Self {
+        Self {
             batch,
             round,
-            object,
-            reach,
+            object: Vec::new(),
+            reach: Reach::Owners,
             read_ms,
             voting: None,
             is_awaited: false,
+            is_optimistic: false,
             is_stale: false,
-            lent_tree,
-            original: grant.original,
-            version: grant.version.clone(),
+            lent_tree: None,
+            original: None,
+            version: None,
             renewed_us: 0,
-        })
+        }
     }
+}
+
+#[derive(Clone, Copy)]
+struct Requester {
+    batch: BatchRef,
+    is_optimistic: bool,
 }
 
 #[derive(Default)]
 struct KeyLocks {
     /// The batches that hold or await the key, in order.
-    batches: SmallVec<[BatchRef; 1]>,
+    batches: SmallVec<[Requester; 1]>,
     held: Option<Box<HeldLock>>,
 }
 
@@ -174,6 +193,10 @@ struct KeyLocks {
 #[derive(Default)]
 pub(super) struct Locks {
     keys: KeyMap<KeyLocks>,
+    /// The keys whose rounds may have a lease to renew.
+    leased: KeyMap<()>,
+    /// The optimistic locks that prepare again, for their votes.
+    relocks: BTreeMap<u128, optimistic::Relock>,
     next_renewal_us: u64,
 }
 
@@ -181,6 +204,11 @@ impl Locks {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
+    }
+
+    /// Whether a batch holds or awaits a key.
+    pub(super) fn has(&self, hash: u128) -> bool {
+        self.keys.contains_key(&hash)
     }
 
     /// Takes a held lock, until [`Locks::keep`] or [`Execution::end_lock`].
@@ -210,12 +238,13 @@ impl Locks {
 
     fn remove(&mut self, hash: u128, batch: BatchRef) {
         let Some(key) = self.keys.get_mut(&hash) else { return };
-        key.batches.retain(|other| *other != batch);
+        key.batches.retain(|other| other.batch != batch);
         if key.batches.is_empty() {
             self.keys.remove(&hash);
         }
         if self.keys.is_empty() {
             self.keys.shrink_to(KEPT_CAPACITY);
+            self.leased.shrink_to(KEPT_CAPACITY);
         }
     }
 }
@@ -231,8 +260,17 @@ impl Transactions {
         self.locks.keys.get(&hash)?.held.as_ref()?.lent_tree
     }
 
+    fn remove_lock(&mut self, hash: u128, batch: BatchRef) {
+        self.locks.remove(hash, batch);
+        self.cleanups.on_unlocked(hash);
+    }
+
     pub(super) fn refuse_lock(&mut self, batch: BatchRef, key: &Key<'_>, refusal: Refusal) {
-        self.locks.remove(key.hash, batch);
+        self.remove_lock(key.hash, batch);
+        if let Some(relock) = self.locks.take_relock(key.hash, batch) {
+            let failure = if refusal.kind == RefusalKind::NoQuorum { Failure::NoReplicas } else { Failure::Busy };
+            return self.veto_relock(key.hash, relock, failure);
+        }
         self.mailbox
             .send(batch.core, Message::Locked { number: batch.number, key: OwnedKey::of(key), grant: Err(refusal) });
     }
@@ -272,7 +310,7 @@ impl Transactions {
             return;
         }
         tasks.of(hash).contention = Some(contention);
-        match (contention, self.locks.keys.get(&hash).map(|key| key.batches[0])) {
+        match (contention, self.locks.keys.get(&hash).map(|key| key.batches[0].batch)) {
             (Contention::Blocked, Some(first)) => self.report(first, hash, contention),
             (Contention::Blocked, None) => {}
             (Contention::Awaited, _) => self.report_awaited(hash),
@@ -321,7 +359,8 @@ impl<D: Disk> Lender<'_, D> {
         );
         let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
-        transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
+        let requester = Requester { batch: self.batch, is_optimistic: false };
+        transactions.locks.keys.insert(key.hash, KeyLocks { batches: [requester].into(), held: Some(held) });
         Some(grant)
     }
 }
@@ -359,7 +398,7 @@ impl<D: Disk> Execution<D> {
         }
         self.tasks.push(Task::internal(target, TaskKind::Lock(batch)));
         let batches = &mut self.transactions.locks.keys.entry(key.hash).or_default().batches;
-        batches.push(batch);
+        batches.push(Requester { batch, is_optimistic: request.is_optimistic });
         if batches.len() > 1 || self.tasks.of(key.hash).contention == Some(Contention::Blocked) {
             self.transactions.report(batch, key.hash, Contention::Blocked);
             self.transactions.report_awaited(key.hash);
@@ -377,6 +416,9 @@ impl<D: Disk> Execution<D> {
     ) {
         let TaskKind::Lock(batch) = round.tasks[0].kind else { unreachable!("the round is a lock") };
         let hash = round.hash;
+        if let Some(relock) = self.transactions.locks.take_relock(hash, batch) {
+            return self.on_relocked(core, round, relock, prepared.expect("only a cluster has optimistic locks"));
+        }
         let object = prepared.map(|(object, _)| object);
         let grant = match self.copy_key(core, &round, object, fetched) {
             Ok(Ok(grant)) => grant,
@@ -393,6 +435,13 @@ impl<D: Disk> Execution<D> {
             held.object = object.encoded().to_vec();
             held.reach = reach;
             held.renewed_us = core.now_us();
+            if self.transactions.locks.may_be_optimistic(core, &held, &grant, &object) {
+                self.release(core, &held.round);
+                held.round.prepare = None;
+                held.is_optimistic = true;
+            } else {
+                self.transactions.locks.leased.insert(hash, ());
+            }
         }
         let queue = self.tasks.of(hash);
         let transactions = &mut self.transactions;
@@ -526,7 +575,7 @@ impl<D: Disk> Execution<D> {
 
     fn end_lock(&mut self, core: &Core, held: &HeldLock) {
         self.release(core, &held.round);
-        self.transactions.locks.remove(held.round.hash, held.batch);
+        self.transactions.remove_lock(held.round.hash, held.batch);
         self.tasks.end_batch(held.round.hash);
     }
 
@@ -537,14 +586,17 @@ impl<D: Disk> Execution<D> {
             return;
         }
         locks.next_renewal_us = now_us + RENEWAL_US / 4;
-        let intervals = (1 + locks.keys.len() as u64 / RENEWALS_MAX).min(INTERVALS_MAX);
+        let intervals = (1 + locks.leased.len() as u64 / RENEWALS_MAX).min(INTERVALS_MAX);
         let mut due = Vec::new();
-        for held in locks.keys.values_mut().filter_map(|key| key.held.as_mut()) {
+        locks.leased.retain(|hash, ()| {
+            let Some(held) = locks.keys.get_mut(hash).and_then(|key| key.held.as_mut()) else { return false };
+            let Some(prepare) = held.round.prepare else { return false };
             if now_us >= held.renewed_us + RENEWAL_US * if held.is_awaited { 1 } else { intervals } {
                 held.renewed_us = now_us;
-                due.extend(held.round.prepare.map(|prepare| (prepare, held.round.hash)));
+                due.push((prepare, *hash));
             }
-        }
+            true
+        });
         for (prepare, hash) in due {
             self.renew_lease(core, prepare, hash);
         }

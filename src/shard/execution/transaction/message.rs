@@ -15,7 +15,7 @@ use super::local_commit::LocalMessage;
 use super::locks::{Grant, LockRequest, Vote};
 use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
-use crate::commands::transaction::{KeyResult, Refusal, Transaction};
+use crate::commands::transaction::{Finding, KeyResult, Refusal, Transaction};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::execution::owned_key::OwnedKey;
 
@@ -32,7 +32,7 @@ pub(super) enum Message {
     Submit { transaction: Arc<Transaction>, origin: u16, ticket: u64 },
     Resume { client: u64 },
     Event(TransactionEvent),
-    Listed { number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>> },
+    Found { number: u64, finding: Result<Arc<Finding>, Vec<u8>> },
     Lock(LockRequest),
     Locked { number: u64, key: OwnedKey, grant: Result<Box<Grant>, Refusal> },
     Contended { number: u64, hash: u128, contention: Contention },
@@ -43,12 +43,12 @@ pub(super) enum Message {
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
     Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },
     Local(LocalMessage),
-    /// A batch without changes has no id.
-    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult> },
+    /// A batch without changes has no id. It `is_optimistic` if any of its locks is.
+    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult>, is_optimistic: bool },
     Voted { number: u64, hash: u128, vote: Vote },
     /// The result of the batch's round on its commit record; `None` if no write was sent.
     Decided { number: u64, decision: Option<Decision> },
-    Finish { id: BatchId, hash: u128, decision: Decision },
+    Finish { id: BatchId, hash: u128, decision: Decision, is_large: bool },
     Clean { key: OwnedKey, batch: BatchRef },
     Cleaned { number: u64, is_clean: bool },
     /// To the core of the batch's commit record, which learns the outcome as `Resolved`, and answers with `Inquired`.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::BuildPassThrough;
 
+use super::batch_memory::allowance;
 use super::message::Message;
 use super::{Timeline, TransactionEvent, Transactions, refusal};
 use crate::commands::transaction::{Ending, RefusalKind, Transaction};
@@ -70,7 +71,7 @@ impl Scheduler {
 
     pub(super) fn push(&mut self, core: &Core, transaction: Arc<Transaction>, origin: u16, ticket: u64) {
         // The workspace refuses a transaction beyond the limit, which needs no lock for that.
-        let names = if transaction.keys.len() <= limits::TRANSACTION_KEYS_MAX { &transaction.keys[..] } else { &[] };
+        let names = if transaction.fits(allowance(core)) { &transaction.keys[..] } else { &[] };
         let keys = names.iter().map(|name| owned_key(core, name)).collect();
         let mut pending = Pending { transaction, keys, origin, ticket, timeline: Vec::new() };
         pending.trace(core, "queue");
@@ -113,7 +114,7 @@ impl Scheduler {
             if let Some(suspended) = self.suspended.get_mut(&next.transaction.asker.client) {
                 suspended.push(next);
             } else if batch.first().is_none_or(|first| first.transaction.asker.consistency == consistency)
-                && keys + next.keys.len() <= limits::TRANSACTION_KEYS_MAX
+                && (batch.is_empty() || keys + next.keys.len() <= limits::BATCH_KEYS_MAX)
                 && !next.resources().any(|resource| self.busy.contains(&resource) || reserved.contains(&resource))
             {
                 keys += next.keys.len();

@@ -8,17 +8,30 @@ pub(super) struct LongCommands {
     random: Random,
     /// `None` for the server's own limit.
     pub arguments_max: Option<usize>,
+    /// The keys beyond which locks are optimistic, and the short passes after which a script pauses for its keys.
+    pub small_transactions: Option<(usize, u32)>,
     /// The duration of each one in a scripted run.
     pub fixed_duration: Option<Instant>,
 }
 
 impl LongCommands {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(seed, Consumer::Turns, 7), arguments_max: None, fixed_duration: None }
+        Self {
+            random: Random::new(seed, Consumer::Turns, 7),
+            arguments_max: None,
+            small_transactions: None,
+            fixed_duration: None,
+        }
     }
 
     pub(super) fn maybe_enable(&mut self) {
         self.arguments_max = self.random.one_in(6).then(|| *self.random.pick(&[1, 3, 6]));
+    }
+
+    /// Lets some runs treat transactions of a few keys as large ones.
+    pub(super) fn maybe_enlarge_transactions(&mut self, seed: u64) {
+        let mut random = Random::new(seed, Consumer::Turns, 107);
+        self.small_transactions = random.one_in(5).then(|| (*random.pick(&[0, 0, 1, 2]), *random.pick(&[0, 4])));
     }
 
     /// A few outlast the lease of their Paxos round.

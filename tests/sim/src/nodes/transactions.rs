@@ -119,6 +119,7 @@ impl World {
         }
         if !world.shape.kinds.is_empty() {
             world.long_commands.maybe_enable();
+            world.long_commands.maybe_enlarge_transactions(seed);
         }
         world
     }

@@ -17,6 +17,7 @@ use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::transaction::cleanup::is_large;
 use crate::shard::execution::transaction::commit_records::RecordChange;
 use crate::shard::execution::transaction::locks::Vote;
 use crate::shard::execution::transaction::message::Message;
@@ -26,10 +27,10 @@ use crate::shard::execution::transaction::{Transactions, refusal, refusal_of};
 /// The most votes in flight.
 const WINDOW: usize = 256;
 /// The bytes of the names in one entry of a commit record.
-const NAME_BYTES_MAX: usize = 4 << 20;
+const NAME_BYTES_MAX: usize = 24 << 20;
 
 const TOO_LARGE: &str = "ERR a key's old and new value exceed one record together, or the names of the changed keys \
-    exceed 4 MiB; nothing was changed: make the transaction smaller";
+    exceed 24 MiB; nothing was changed: make the transaction smaller";
 const UNMERGED: &str = "TOOMANYSIBLINGS a rollback could drop a key's concurrent values of DYN.PUT; nothing was changed: \
     read them with DYN.GET, and write the merged value with DYN.PUT and that CONTEXT";
 const IN_DOUBT: &[u8] =
@@ -46,9 +47,9 @@ enum Veto {
 pub(super) struct Votes {
     id: Option<BatchId>,
     unsent: Vec<(OwnedKey, KeyResult)>,
-    /// The watched keys, in groups that vote one after the other, the last group first: see [`take_watched`].
+    /// Groups that vote one after the other, the last group first: see [`take_watched`] and [`postpone_reads`].
     later: Vec<Vec<(OwnedKey, KeyResult)>>,
-    /// Their hashes. No attempt tolerates a plain write of these keys, because it must fail the WATCH.
+    /// The hashes of the watched keys. No attempt tolerates a plain write of these, because it must fail the WATCH.
     watched: BTreeSet<u128>,
     in_flight: usize,
     intents: Vec<OwnedKey>,
@@ -87,6 +88,15 @@ fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>)
     vec![read, written]
 }
 
+/// Lets all keys that are only read vote last. An optimistic lock begins with its vote, and a read must still be valid once
+/// the last written key is locked (rule TX30).
+fn postpone_reads(keys: &mut Vec<(OwnedKey, KeyResult)>, later: &mut Vec<Vec<(OwnedKey, KeyResult)>>) {
+    if later.is_empty() {
+        later.push(Vec::new());
+    }
+    later[0].extend(keys.extract_if(.., |(_, result)| result.usage == KeyUse::Read));
+}
+
 fn votes_of(phase: &mut Phase) -> &mut Votes {
     let Phase::Voting(votes) = phase else { unreachable!("the batch is voting") };
     votes
@@ -116,7 +126,12 @@ impl Transactions {
     }
 
     fn continue_voting(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        let is_optimistic = !batch.attempt.optimistic.is_empty();
+        // The last lock of such a batch is among its votes, so no key may have expired until then (rule TX4).
+        let has_expired_key =
+            is_optimistic && batch.attempt.granted.last_live_ms() < core.now.unix_ms && !batch.tolerates_races(core);
         let votes = votes_of(&mut batch.phase);
+        votes.veto = votes.veto.or(has_expired_key.then_some(Veto::Conflict));
         while let Some((key, result)) = votes.next_to_send() {
             let key = key.borrow();
             if votes.veto.is_some() {
@@ -126,7 +141,7 @@ impl Transactions {
                 self.send_to_participant(
                     core,
                     &key,
-                    Message::Prepare { id: votes.id, hash: key.hash, result: Box::new(result) },
+                    Message::Prepare { id: votes.id, hash: key.hash, result: Box::new(result), is_optimistic },
                 );
             }
         }
@@ -160,8 +175,9 @@ impl Transactions {
         let votes = votes_of(&mut batch.phase);
         if let Some(id) = votes.id {
             self.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
+            let is_large = is_large(votes.intents.len());
             for key in votes.intents.iter().map(OwnedKey::borrow) {
-                self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision });
+                self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision, is_large });
             }
             if decision == Decision::Committed && !votes.intents.is_empty() {
                 let keys = votes.intents.len();
@@ -204,12 +220,18 @@ impl Transactions {
         let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
         let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
         let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.granted.highest()));
+        if is_large(written().count()) {
+            self.records.leave_record();
+        }
         if let Some(id) = id {
             self.inquiries.begin_own(id);
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
-        let later = take_watched(&batch, &mut keys);
+        let mut later = take_watched(&batch, &mut keys);
         let watched = later.iter().flatten().map(|(key, _)| key.hash).collect();
+        if !batch.attempt.optimistic.is_empty() && !bugs::READS_VOTE_BEFORE_LAST_LOCK.is_on() {
+            postpone_reads(&mut keys, &mut later);
+        }
         batch.phase =
             Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");

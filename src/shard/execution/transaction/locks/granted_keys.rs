@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use annulus_object::Clock;
 
-use super::Grant;
+use super::{BatchMemory, Grant};
 use crate::commands::transaction::LockedKey;
 use crate::shard::core::Core;
 
-const COPIED_BYTES_MAX: usize = 256 << 20;
-/// The limit on keys bounds the sum of smaller values.
+/// The memory of a key includes a smaller value.
 const LARGE_VALUE_BYTES: usize = 1024;
 
 #[derive(Default)]
@@ -17,7 +16,7 @@ pub(in crate::shard::execution::transaction) struct GrantedKeys {
     first_expiry_ms: Option<u64>,
     last_read_ms: u64,
     highest: Clock,
-    /// The sizes of the large values, and their sum.
+    /// The memory of the large values that have no reservation of their own, and its sum.
     large_values: BTreeMap<u128, usize>,
     copied_bytes: usize,
     has_local_lock: bool,
@@ -25,13 +24,19 @@ pub(in crate::shard::execution::transaction) struct GrantedKeys {
 }
 
 impl GrantedKeys {
-    pub(in crate::shard::execution::transaction) fn add(&mut self, hash: u128, grant: Grant) -> LockedKey {
+    pub(in crate::shard::execution::transaction) fn add(
+        &mut self,
+        hash: u128,
+        grant: Grant,
+        memory: &BatchMemory,
+    ) -> LockedKey {
         self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
         self.last_read_ms = self.last_read_ms.max(grant.read_ms);
         self.highest = self.highest.max(grant.highest);
         if grant.bytes >= LARGE_VALUE_BYTES {
-            self.copied_bytes += grant.bytes;
-            self.copied_bytes -= self.large_values.insert(hash, grant.bytes).unwrap_or(0);
+            let bytes = memory.unreserved_value_bytes(grant.bytes);
+            self.copied_bytes += bytes;
+            self.copied_bytes -= self.large_values.insert(hash, bytes).unwrap_or(0);
         }
         self.has_local_lock |= grant.is_local;
         self.has_paxos_lock |= !grant.is_local;
@@ -43,8 +48,8 @@ impl GrantedKeys {
         self.highest
     }
 
-    pub(in crate::shard::execution::transaction) fn is_too_large(&self) -> bool {
-        self.copied_bytes > COPIED_BYTES_MAX
+    pub(in crate::shard::execution::transaction) fn copied_bytes(&self) -> usize {
+        self.copied_bytes
     }
 
     /// The last time at which no key has expired. No command may run later.

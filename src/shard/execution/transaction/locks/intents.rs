@@ -13,7 +13,9 @@ use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
 
 use super::{HeldLock, Vote};
+use crate::bugs;
 use crate::commands::consistency::ClientOptions;
+use crate::commands::draft::Change;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
@@ -65,16 +67,36 @@ impl<D: Disk> Execution<D> {
         core: &mut Core,
         id: Option<BatchId>,
         hash: u128,
-        mut result: KeyResult,
+        result: KeyResult,
+        is_optimistic: bool,
     ) {
-        let mut held = self.transactions.locks.take(hash);
+        let held = self.transactions.locks.take(hash);
+        if held.is_optimistic {
+            self.relock(core, *held, id, result);
+        } else {
+            self.vote_under_lease(core, held, id, result, is_optimistic);
+        }
+    }
+
+    /// `is_optimistic` says whether any lock of the batch is.
+    pub(super) fn vote_under_lease(
+        &mut self,
+        core: &mut Core,
+        mut held: Box<HeldLock>,
+        id: Option<BatchId>,
+        mut result: KeyResult,
+        is_optimistic: bool,
+    ) {
+        let hash = held.round.hash;
         let HeldLock { round, object, reach, read_ms, voting, .. } = &mut *held;
         let object = ReadObject::new(object, *read_ms);
         let folded = Folded::of(&object, *read_ms);
         let object = object.with(folded.as_ref());
         let writers = std::mem::take(&mut result.writers);
+        // Such a delete votes among the writes, so it needs an intent even if its key is absent (rule TX30).
+        let needs_intent = is_optimistic && result.change == Change::Delete && !bugs::ABSENT_DELETE_VOTES_EARLY.is_on();
         let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
-        let after = write_for(round.target(), &object, &change, value_dot);
+        let after = write_for(round.target(), &object, &change, value_dot).or(needs_intent.then_some(Write::DELETE));
         if has_vanished(core, self.engine(), round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
@@ -228,6 +250,7 @@ impl<D: Disk> Execution<D> {
         id: BatchId,
         hash: u128,
         decision: Decision,
+        is_large: bool,
     ) {
         let mut held = self.transactions.locks.take(hash);
         let mut waiter = CleanupWaiter::Nobody;
@@ -239,7 +262,7 @@ impl<D: Disk> Execution<D> {
             }
         }
         self.transactions.outcomes.remember(id, outcome_of(decision));
-        self.transactions.cleanups.schedule(core, &held.round.target().key, waiter);
+        self.transactions.cleanups.schedule(core, &held.round.target().key, waiter, is_large);
         self.end_lock(core, &held);
     }
 }

@@ -138,7 +138,7 @@ fn every_key_is_shown_once_on_every_base_port() {
         for options in ["COUNT 7", "COUNT 1000000", "MATCH key:* TYPE string"] {
             let (found, commands) = world.scan(client, options);
             assert_eq!(sorted(found.unwrap()), keys, "{options}");
-            assert!(commands > 1, "one command asks a few cores");
+            assert_eq!(commands == 1, options == "COUNT 1000000", "{options}");
         }
         assert_eq!(world.scan(client, "TYPE list COUNT 100").0, Ok(Vec::new()));
         let some: Vec<String> = keys.iter().filter(|key| key.starts_with("key:11")).cloned().collect();

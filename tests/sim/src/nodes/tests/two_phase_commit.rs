@@ -2,6 +2,7 @@
 //! the rounds of its commit record. With `ANNULUS_STORY=1` a failed test prints its messages.
 
 mod interference;
+mod large_transactions;
 
 use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};

@@ -1,0 +1,38 @@
+//! How large one transaction may grow. Its limits follow the memory that one command may take.
+
+use crate::limits;
+
+/// A changed value has about so many copies until it is stored.
+const CHANGE_COPIES: usize = 4;
+/// A name has about so many copies.
+const NAME_COPIES: usize = 8;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Allowance {
+    bytes: usize,
+}
+
+impl Allowance {
+    pub(crate) fn of(command_bytes_max: usize) -> Self {
+        Self { bytes: command_bytes_max }
+    }
+
+    /// The memory that a transaction takes for a key with a small value.
+    pub(crate) fn key_bytes(name: &[u8]) -> usize {
+        limits::TRANSACTION_KEY_BYTES + NAME_COPIES * name.len()
+    }
+
+    /// The memory that has to be reserved for changes of this size.
+    pub(crate) fn reserved_for_changes(change_bytes: usize) -> usize {
+        CHANGE_COPIES * change_bytes.saturating_sub(limits::TRANSACTION_CHANGE_BYTES_MAX)
+    }
+
+    /// Whether keys fit whose [`Allowance::key_bytes`] have this sum.
+    pub(crate) fn fits_keys(self, key_bytes: usize) -> bool {
+        key_bytes <= self.bytes
+    }
+
+    pub(super) fn fits_changes(self, change_bytes: usize) -> bool {
+        Self::reserved_for_changes(change_bytes) <= self.bytes
+    }
+}

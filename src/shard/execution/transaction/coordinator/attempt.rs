@@ -1,0 +1,116 @@
+//! The state of one attempt of a batch: the keys that it wants and holds, and how its passes have gone.
+
+use std::collections::hash_map::Entry;
+
+use annulus_cluster::transaction::lock_set::LockSet;
+use annulus_engine::Key;
+use annulus_object::KeyMap;
+
+use crate::commands::transaction::{Allowance, Ending, LockedKey, Refusal};
+use crate::limits;
+use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::transaction::batch_memory::BatchMemory;
+use crate::shard::execution::transaction::locks::{Grant, GrantedKeys};
+
+/// A pass is short if the attempt has had over so many times as many keys as it has found.
+const SHORT_PASS_SHARE: usize = 4;
+
+/// The sizes from which an attempt works differently. The simulator lowers them.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shard) struct Thresholds {
+    /// Its further locks are optimistic (rule TX29).
+    pub(in crate::shard) leased_keys: usize,
+    /// After so many short passes, a pass waits for the keys that it finds (rule TX31).
+    pub(in crate::shard) short_passes: u32,
+}
+
+impl Default for Thresholds {
+    fn default() -> Self {
+        Self { leased_keys: limits::BATCH_KEYS_MAX, short_passes: 4 }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Attempt {
+    pub(super) thresholds: Thresholds,
+    /// The keys that it has asked for, by their hashes.
+    pub(super) keys: KeyMap<OwnedKey>,
+    /// Those whose locks need no lease.
+    pub(super) optimistic: KeyMap<()>,
+    /// The memory of the keys, without their values.
+    key_bytes: usize,
+    /// Its keys have found no room, so it locks no more.
+    pub(super) lacks_memory: bool,
+    pub(super) locks: LockSet,
+    pub(super) lock_timeouts: u32,
+    pub(super) progress_us: u64,
+    /// The trees that it has lent out.
+    pub(super) fetches: usize,
+    pub(super) passes: u32,
+    short_passes: u32,
+    keys_before_pass: usize,
+    /// The keys that the next pass may wait for.
+    pub(super) pauses: usize,
+    /// The answers to its requests that have come while a thread has the workspace.
+    pub(super) arrived: Vec<(Vec<u8>, Result<LockedKey, Refusal>)>,
+    /// The time of its commands, from its first pass on.
+    pub(super) now_ms: Option<u64>,
+    pub(super) granted: GrantedKeys,
+    /// Its further locks do not wait for a majority to return.
+    pub(super) fails_fast: bool,
+    pub(super) endings: Vec<Ending>,
+}
+
+impl Attempt {
+    pub(super) fn new(thresholds: Thresholds, now_us: u64) -> Self {
+        Self { thresholds, progress_us: now_us, ..Self::default() }
+    }
+
+    /// Adds a key without asking for its lock. Returns whether it is new.
+    pub(super) fn add(&mut self, key: &Key<'_>) -> bool {
+        let Entry::Vacant(entry) = self.keys.entry(key.hash) else { return false };
+        entry.insert(OwnedKey::of(key));
+        self.key_bytes += Allowance::key_bytes(key.bytes);
+        true
+    }
+
+    /// Asks for a key's lock, unless it has done so before. Returns whether the key is new.
+    pub(super) fn want(&mut self, key: &Key<'_>) -> bool {
+        let is_new = self.want_leased(key);
+        if is_new && self.keys.len() > self.thresholds.leased_keys {
+            self.optimistic.insert(key.hash, ());
+        }
+        is_new
+    }
+
+    /// The same for a key that must not change at all until the commit.
+    pub(super) fn want_leased(&mut self, key: &Key<'_>) -> bool {
+        let is_new = self.add(key);
+        if is_new {
+            self.locks.want(key.hash);
+        }
+        is_new
+    }
+
+    pub(super) fn accept(&mut self, hash: u128, grant: Grant, memory: &BatchMemory) -> LockedKey {
+        self.locks.on_answer(hash, true);
+        self.granted.add(hash, grant, memory)
+    }
+
+    /// Reserves the memory of its keys, and returns whether it may lock further ones.
+    pub(super) fn has_room(&mut self, memory: &BatchMemory) -> bool {
+        self.lacks_memory |= !memory.try_add_keys(self.key_bytes + self.granted.copied_bytes());
+        !self.lacks_memory
+    }
+
+    /// Notes the end of a pass, whose keys it has added. Many short passes would take quadratic time. So the next one then waits for
+    /// as many keys as the attempt has already.
+    pub(super) fn on_pass(&mut self) {
+        let found = self.keys.len() - std::mem::replace(&mut self.keys_before_pass, self.keys.len());
+        let is_short = found > 0 && found * SHORT_PASS_SHARE < self.keys.len();
+        self.short_passes += u32::from(is_short);
+        let is_slow =
+            is_short && self.short_passes >= self.thresholds.short_passes || self.thresholds.short_passes == 0;
+        self.pauses = if is_slow { self.keys.len() } else { 0 };
+    }
+}

@@ -1,0 +1,143 @@
+//! Optimistic locks (rule TX29). The acceptors can keep only so many leases, so the further locks of a large batch give up
+//! theirs after the read. Such a lock still holds back this node's commands. For its vote it prepares again, and vetoes if
+//! the value has changed.
+//!
+//! Invariant: a key votes under a ballot whose prepare has shown the value that the batch has read.
+
+use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_engine::Disk;
+use annulus_object::value::transaction::BatchId;
+
+use super::{Grant, HeldLock, Locks, Vote};
+use crate::bugs;
+use crate::commands::draft::Change;
+use crate::commands::read_object::ReadObject;
+use crate::commands::transaction::{KeyResult, KeyUse};
+use crate::config::runtime::TransactionMode;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::paxos::{Round, is_self_contained};
+use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::transaction::message::Message;
+use crate::shard::execution::transaction::{BatchRef, Transactions};
+
+/// An optimistic lock whose second prepare is under way.
+pub(super) struct Relock {
+    batch: BatchRef,
+    /// The result of the first prepare.
+    object: Vec<u8>,
+    read_ms: u64,
+    /// `None` once the key has vetoed.
+    request: Option<(Option<BatchId>, KeyResult)>,
+    /// It vetoes at this time. A batch that votes cannot yield its locks, so it may be part of a deadlock.
+    deadline_us: u64,
+}
+
+impl Relock {
+    /// Whether the batch would have done the same with the object of the second prepare.
+    fn is_valid_on(&self, object: &ReadObject<'_>, result: &KeyResult, now_ms: u64) -> bool {
+        if object.encoded() == self.object || bugs::OPTIMISTIC_LOCK_NOT_CHECKED.is_on() {
+            return true;
+        }
+        // The id of a new tree depends on the object.
+        if !is_self_contained(object) || result.tree.is_some() {
+            return false;
+        }
+        let read = ReadObject::new(&self.object, self.read_ms);
+        let current = ReadObject::new(object.encoded(), self.read_ms);
+        // A key that is only read is released at its vote. Its value may have changed and returned, so that it was never
+        // current together with those of the other keys.
+        let is_rewritten = current.latest().is_some() && current.latest() != read.latest();
+        if result.usage == KeyUse::Read && is_rewritten && !bugs::READ_VALIDATED_BY_VALUE.is_on() {
+            return false;
+        }
+        match (read.visible(), current.visible()) {
+            (Some(read), Some(current)) => read.value == current.value && read.expires_at_ms == current.expires_at_ms,
+            // Rule TX4 judges the expiry, as if the value were not purged yet.
+            (Some(read), None) => !read.is_live(now_ms) && matches!(result.change, Change::None | Change::Delete),
+            (None, current) => current.is_none(),
+        }
+    }
+}
+
+impl Locks {
+    /// A tree, a cart or a key with siblings has more state than its value, so it keeps its lease. Under `strict` so does
+    /// a key without a version, because a value that comes and is purged again would leave no trace.
+    pub(super) fn may_be_optimistic(
+        &self,
+        core: &Core,
+        held: &HeldLock,
+        grant: &Grant,
+        object: &ReadObject<'_>,
+    ) -> bool {
+        let mut requesters = self.keys[&held.round.hash].batches.iter();
+        requesters.any(|requester| requester.batch == held.batch && requester.is_optimistic)
+            && grant.key.source.tree.is_none()
+            && !grant.key.tracks_additions
+            && is_self_contained(object)
+            && (object.latest().is_some() || core.runtime.transactions != TransactionMode::Strict)
+    }
+
+    pub(super) fn take_relock(&mut self, hash: u128, batch: BatchRef) -> Option<Relock> {
+        if self.relocks.get(&hash)?.batch == batch { self.relocks.remove(&hash) } else { None }
+    }
+}
+
+fn veto(batch: BatchRef, hash: u128, failure: Failure) -> Message {
+    Message::Voted { number: batch.number, hash, vote: Vote { failure: Some(failure), ..Vote::default() } }
+}
+
+impl Transactions {
+    pub(super) fn veto_relock(&mut self, hash: u128, Relock { batch, request, .. }: Relock, failure: Failure) {
+        if request.is_some() {
+            self.mailbox.send(batch.core, veto(batch, hash, failure));
+        }
+    }
+
+    pub(in crate::shard::execution::transaction) fn abandon_late_relocks(&mut self, core: &Core) {
+        for (hash, relock) in &mut self.locks.relocks {
+            if core.now_us() >= relock.deadline_us && relock.request.take().is_some() {
+                self.mailbox.send(relock.batch.core, veto(relock.batch, *hash, Failure::Busy));
+            }
+        }
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Begins the second prepare of an optimistic lock. It stays first in its key's queue.
+    pub(super) fn relock(&mut self, core: &Core, held: HeldLock, id: Option<BatchId>, result: KeyResult) {
+        let HeldLock { batch, round, object, read_ms, .. } = held;
+        let hash = round.hash;
+        let deadline_us = core.now_us() + core.timeout_us() / 2;
+        let relock = Relock { batch, object, read_ms, request: Some((id, result)), deadline_us };
+        assert!(self.transactions.locks.relocks.insert(hash, relock).is_none(), "one batch holds a key");
+        self.tasks.restart(round);
+        self.tasks.retry(hash, Default::default());
+    }
+
+    /// Votes under the ballot of that prepare.
+    pub(super) fn on_relocked(
+        &mut self,
+        core: &mut Core,
+        round: Round,
+        mut relock: Relock,
+        prepared: (ReadObject<'_>, Reach),
+    ) {
+        let (object, reach) = prepared;
+        let hash = round.hash;
+        let is_valid =
+            relock.request.as_ref().is_some_and(|(_, result)| relock.is_valid_on(&object, result, core.now.unix_ms));
+        let held = HeldLock {
+            object: object.encoded().to_vec(),
+            reach,
+            ..HeldLock::of_round(relock.batch, round, relock.read_ms)
+        };
+        if is_valid && let Some((id, result)) = relock.request.take() {
+            self.tasks.of(hash).enter(BatchState::Locked);
+            self.vote_under_lease(core, Box::new(held), id, result, true);
+        } else {
+            self.end_lock(core, &held);
+            self.transactions.veto_relock(hash, relock, Failure::Busy);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The rules TX29 to TX31, on transactions of a few keys that count as large.
+
+use annulus::node::telemetry::metrics::Metric;
+
+use super::Subject::{X, Y};
+use super::{AUDIT, Stage, TRANSFER};
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::tests::connections::Client;
+use crate::nodes::tests::interception::MessageKind::Prepare;
+
+/// A stage on which all locks of node 0 are optimistic.
+fn optimistic_stage() -> Stage {
+    let mut stage = Stage::new([1, 1]);
+    let process = stage.world.machines[0].process.as_mut().expect("the node serves");
+    for core in &mut process.cores {
+        core.shard.as_mut().expect("no turn is running").limit_small_transactions(0, 4);
+    }
+    stage
+}
+
+/// The reply to a transaction on both keys, if another node runs a command after `$x` was read.
+fn run_beside(transaction: &str, command: &str) -> (String, u64) {
+    let mut stage = optimistic_stage();
+    let client = stage.begin_until(0, transaction, |subject, it| subject == Y && it.kind == Prepare);
+    stage.world.run_for(5 * MILLISECOND);
+    let began = stage.world.now;
+    assert!(!stage.ask(2, command).starts_with('-'));
+    assert!(stage.world.now < began + 20 * MILLISECOND, "an optimistic lock lets no other node wait");
+    stage.world.deliver_held();
+    let reply = stage.receive(client, 1);
+    stage.world.run_for(20 * MILLISECOND);
+    (reply, stage.world.count(Metric::TransactionRetries))
+}
+
+#[test]
+fn an_optimistic_lock_notices_a_changed_value() {
+    assert_eq!(run_beside(TRANSFER, "INCRBY $x 100"), ("109 11".to_owned(), 1));
+    assert_eq!(run_beside(TRANSFER, "DEL $x"), ("-1 11".to_owned(), 1));
+    assert_eq!(run_beside(AUDIT, "INCRBY $x 100"), ("110 10".to_owned(), 1));
+    assert_eq!(run_beside("EVAL <calls> 2 $x $y PERSIST,$x GET,$y", "EXPIRE $x 100"), ("1 10".to_owned(), 1));
+    assert_eq!(run_beside(TRANSFER, "INCRBY $x 0"), ("9 11".to_owned(), 0), "the value is the same");
+    let _on = annulus::deliberate_bug("optimistic-lock-not-checked").unwrap().switch_on();
+    assert_eq!(run_beside(TRANSFER, "INCRBY $x 100").0, "9 11");
+}
+
+/// Otherwise a token that moves back and forth between two keys could be seen in both.
+#[test]
+fn a_key_that_is_only_read_must_keep_its_version() {
+    assert_eq!(run_beside(AUDIT, "INCRBY $x 0"), ("10 10".to_owned(), 1));
+    let _on = annulus::deliberate_bug("read-validated-by-value").unwrap().switch_on();
+    assert_eq!(run_beside(AUDIT, "INCRBY $x 0"), ("10 10".to_owned(), 0));
+}
+
+/// Begins a transaction that uses `$x` and writes `$y`, and returns while the second prepare of `$y` is held.
+fn begin_until_last_lock(stage: &mut Stage, transaction: &str) -> Client {
+    let client = stage.begin_until(0, transaction, |subject, it| subject == X && it.kind == Prepare);
+    stage.world.run_for(5 * MILLISECOND);
+    stage.world.deliver_held();
+    stage.hold(|subject, it| subject == Y && it.kind == Prepare && it.from == 0);
+    stage.world.run_to_held();
+    stage.world.run_for(5 * MILLISECOND);
+    client
+}
+
+#[test]
+fn reads_are_validated_after_the_last_optimistic_lock() {
+    let write_skew = || {
+        let mut stage = optimistic_stage();
+        let first = begin_until_last_lock(&mut stage, "EVAL <calls> 2 $x $y GET,$x INCRBY,$y,100");
+        assert_eq!(stage.ask(2, "EVAL <calls> 2 $x $y GET,$y INCRBY,$x,100"), "10 110");
+        stage.world.deliver_held();
+        stage.receive(first, 1)
+    };
+    assert_eq!(write_skew(), "110 110");
+    let _on = annulus::deliberate_bug("reads-vote-before-last-lock").unwrap().switch_on();
+    assert_eq!(write_skew(), "10 110");
+}
+
+#[test]
+fn the_delete_of_an_absent_cart_keeps_its_lock() {
+    let has_write_skew = || {
+        let mut stage = optimistic_stage();
+        assert!(stage.ask(0, "DEL $x; DYN.ADMIN KEYSPACE SET $x preset cart").contains("conflicts merge"));
+        stage.world.run_for(SECOND);
+        let first = begin_until_last_lock(&mut stage, "EVAL <calls> 2 $x $y DEL,$x INCRBY,$y,100");
+        let second = stage.begin(2, "EVAL <calls> 2 $x $y GET,$y SADD,$x,item");
+        stage.world.run_for(20 * MILLISECOND);
+        stage.world.deliver_held();
+        [stage.receive(first, 1), stage.receive(second, 1)] == ["0 110", "10 1"]
+    };
+    assert!(!has_write_skew());
+    let _on = annulus::deliberate_bug("absent-delete-votes-early").unwrap().switch_on();
+    assert!(has_write_skew());
+}
+
+#[test]
+fn a_script_that_follows_a_chain_of_keys_needs_few_passes() {
+    const LINKS: usize = 150;
+    let mut stage = Stage::new([1, 1]);
+    let chain: Vec<_> = (0..LINKS).map(|link| format!("c{link} c{}", link + 1)).collect();
+    assert_eq!(stage.ask(0, &format!("MSET {}", chain.join(" "))), "+OK");
+    stage.world.long_commands.fixed_duration = Some(1);
+    let script = format!("local key = 'c0' for _ = 1, {LINKS} do key = redis.call('get', key) end return key");
+    let client = stage.world.client(0, 0);
+    let began = stage.world.now;
+    stage.world.say_bytes(client, &[b"EVAL", script.as_bytes(), b"0"]);
+    assert_eq!(stage.receive(client, 1), format!("c{LINKS}"));
+    assert!(stage.world.now < began + SECOND);
+    stage.world.run_for(20 * MILLISECOND);
+    let passes = stage.world.count(Metric::LongCommands);
+    assert!((1..=6).contains(&passes), "{passes} passes have paused");
+}
