@@ -140,18 +140,26 @@ impl TransactionBatch {
 
     /// An attempt also locks the undeclared keys that the one before it has used.
     fn begin_attempt(&mut self, core: &Core, hash_key: [u8; 16], thresholds: Thresholds) {
-        let used = std::mem::replace(&mut self.attempt, Attempt::new(thresholds, core.now_us())).keys;
+        let declared: usize = self.members.iter().map(|member| member.keys.len()).sum();
+        let attempt = Attempt::new(thresholds, declared.max(self.attempt.keys.len()), core.now_us());
+        let used = std::mem::replace(&mut self.attempt, attempt).keys;
         if !used.is_empty() || self.memory.shortage().is_some() {
             self.memory = BatchMemory::new(core, self.members.len(), self.memory.close());
         }
         self.attempt.keys.reserve(self.resources.len());
-        // An optimistic lock does not notice a write of the same value, which has to fail a WATCH.
-        for member in self.members.iter().filter(|member| !member.transaction.watched.is_empty()) {
+        // Declared keys are the busy ones. And an optimistic lock accepts a write of the same value, which has to fail a WATCH.
+        let are_few = declared <= thresholds.leased_keys;
+        for member in self.members.iter().filter(|member| are_few || !member.transaction.watched.is_empty()) {
             for key in &member.keys {
                 self.attempt.want_leased(&key.borrow());
             }
         }
-        for key in self.members.iter().flat_map(|member| &member.keys).chain(used.values()) {
+        if !are_few {
+            for key in self.members.iter().flat_map(|member| &member.keys) {
+                self.attempt.want(&key.borrow());
+            }
+        }
+        for key in used.values() {
             self.attempt.want(&key.borrow());
         }
         let transactions: Vec<_> = self.members.iter().map(|member| Arc::clone(&member.transaction)).collect();
@@ -440,6 +448,13 @@ impl<D: Disk> Execution<D> {
             let event = TransactionEvent::LookUp { token: batch.number, lookup };
             self.transactions.mailbox.send_to_self(Message::Event(event));
             return self.transactions.batches.keep(batch);
+        }
+        if !has_ended && !core.cluster.is_standalone() && batch.attempt.outgrows_leases(needs.keys.len()) {
+            for name in &needs.keys {
+                batch.attempt.add(&key_of(core, name));
+            }
+            self.transactions.unlock_all(core, &mut batch, Phase::Committing);
+            return self.transactions.batches.restart(batch, 0);
         }
         let trees: Vec<_> = needs.trees.iter().map(|name| (name, batch.workspace().take_tree(name))).collect();
         if has_ended && trees.iter().any(|(_, tree)| tree.obstacle.is_log_full) {

@@ -18,7 +18,7 @@ const SHORT_PASS_SHARE: usize = 4;
 /// The sizes from which an attempt works differently. The simulator lowers them.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard) struct Thresholds {
-    /// Its further locks are optimistic (rule TX29).
+    /// With more keys, its locks are optimistic (rule TX29).
     pub(in crate::shard) leased_keys: usize,
     /// After so many short passes, a pass waits for the keys that it finds (rule TX31).
     pub(in crate::shard) short_passes: u32,
@@ -35,7 +35,9 @@ pub(super) struct Attempt {
     pub(super) thresholds: Thresholds,
     /// The keys that it has asked for, by their hashes.
     pub(super) keys: KeyMap<OwnedKey>,
-    /// Those whose locks need no lease.
+    /// It has begun with so many keys that only the declared ones have leases.
+    is_large: bool,
+    /// The keys whose locks need no lease.
     pub(super) optimistic: KeyMap<()>,
     /// The memory of the keys, without their values.
     key_bytes: usize,
@@ -62,8 +64,15 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn new(thresholds: Thresholds, now_us: u64) -> Self {
-        Self { thresholds, progress_us: now_us, ..Self::default() }
+    /// An attempt that begins with about so many keys.
+    pub(super) fn new(thresholds: Thresholds, keys: usize, now_us: u64) -> Self {
+        Self { thresholds, is_large: keys > thresholds.leased_keys, progress_us: now_us, ..Self::default() }
+    }
+
+    /// Whether it should begin again as a large one, if a pass has found so many keys. The prepares of a large attempt evict
+    /// old promises sooner than thousands of leases are renewed.
+    pub(super) fn outgrows_leases(&self, found: usize) -> bool {
+        !self.is_large && self.keys.len() + found > self.thresholds.leased_keys
     }
 
     /// Adds a key without asking for its lock. Returns whether it is new.
@@ -77,13 +86,13 @@ impl Attempt {
     /// Asks for a key's lock, unless it has done so before. Returns whether the key is new.
     pub(super) fn want(&mut self, key: &Key<'_>) -> bool {
         let is_new = self.want_leased(key);
-        if is_new && self.keys.len() > self.thresholds.leased_keys {
+        if is_new && (self.is_large || self.keys.len() > self.thresholds.leased_keys) {
             self.optimistic.insert(key.hash, ());
         }
         is_new
     }
 
-    /// The same for a key that must not change at all until the commit.
+    /// The same for a key that keeps its lease.
     pub(super) fn want_leased(&mut self, key: &Key<'_>) -> bool {
         let is_new = self.add(key);
         if is_new {

@@ -1,4 +1,4 @@
-//! Optimistic locks (rule TX29). The acceptors can keep only so many leases, so the further locks of a large batch give up
+//! Optimistic locks (rule TX29). The acceptors can keep only so many leases, so most locks of a large batch give up
 //! theirs after the read. Such a lock still holds back this node's commands. For its vote it prepares again, and vetoes if
 //! the value has changed.
 //!
