@@ -3,8 +3,8 @@
 //! Such a pass can also pause at a key that the batch has not locked yet (rule TX31). Lua cannot yield everywhere, so that
 //! pass gets a thread of its own, which runs only while the core's worker waits for it. It is thus a coroutine.
 
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
 
 use annulus_engine::Disk;
 
@@ -58,7 +58,8 @@ enum Event {
 /// The thread of a pass that may pause. If this handle is dropped, the pass guesses its further keys and ends.
 pub(super) struct PassThread {
     keys: Sender<Option<LockedKey>>,
-    events: Receiver<Event>,
+    /// The mutex only keeps the released `LongJob` `Sync`.
+    events: Mutex<Receiver<Event>>,
 }
 
 impl PassThread {
@@ -87,11 +88,12 @@ impl PassThread {
             return Err(pass);
         }
         pass_sender.send(pass).expect("the thread waits for it");
-        Ok(Self { keys: key_sender, events })
+        Ok(Self { keys: key_sender, events: Mutex::new(events) })
     }
 
-    fn wait(self) -> State {
-        match self.events.recv().expect("a pass does not panic") {
+    fn wait(mut self) -> State {
+        let events = self.events.get_mut().expect("it is never locked");
+        match events.recv().expect("a pass does not panic") {
             Event::Wants(name) => State::Paused(self, name),
             Event::Ended(pass) => State::Ended(pass),
         }
