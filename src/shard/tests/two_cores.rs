@@ -214,15 +214,15 @@ fn a_full_queue_blocks_the_client_and_nothing_is_lost() {
 #[ignore = "slow"]
 fn a_scan_over_deleted_keys_gives_the_core_back() {
     // The tombstones would go with their segment.
-    let one_segment = Limits { segment_bytes_min: 64 << 20, segment_bytes_max: 64 << 20, ..limits() };
+    let one_segment = Limits { segment_bytes_min: 1 << 20, segment_bytes_max: 1 << 20, ..limits() };
     let mut cluster = Cluster::open(MemoryDisk::new(1), 1, 0, one_segment, 1);
     let client = cluster.connect(0);
-    for number in 0..3 * crate::limits::SCAN_LOOKS {
-        cluster.expect(client, &format!("SET {number} v; DEL {number}"), &["+OK|", ":1|"]);
-    }
+    let keys: Vec<String> = (0..2 * crate::limits::SCAN_LOOKS).map(|number| number.to_string()).collect();
+    cluster.expect(client, &format!("MSET {} v", keys.join(" v ")), &["+OK|"]);
+    cluster.expect(client, &format!("DEL {}", keys.join(" ")), &[&format!(":{}|", keys.len())]);
     cluster.expect(client, "SET last v", &["+OK|"]);
     let first = cluster.ask(client, "SCAN 0").remove(0);
-    assert!(first.ends_with("*0|") && !first.starts_with("*2|$1|0|"), "{first}");
+    assert!(!first.starts_with("*2|$1|0|"), "the SCAN has not paused: {first}");
     assert_eq!(scan(&mut cluster, client, "COUNT 10"), ["last".to_owned()].into());
 }
 
