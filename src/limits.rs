@@ -120,7 +120,7 @@ pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 pub(crate) const BATCH_KEYS_MAX: usize = 10_000;
 /// The memory that a transaction takes for each of its keys, beside the name and a value of 1 KiB or more.
 pub(crate) const TRANSACTION_KEY_BYTES: usize = 3 << 10;
-/// A transaction may write values of so many bytes without reserving memory for them.
+/// A transaction may write values of so many bytes without reserving memory for them. COPY and RENAME move no more.
 pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;
 /// Bytes of the changes, or of the replies, at which a batch takes no further transaction.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;

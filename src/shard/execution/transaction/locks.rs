@@ -252,7 +252,7 @@ impl Locks {
 impl Transactions {
     /// Whether a key's rounds bypass the admission window, which may be full of rounds that wait for the same batch.
     pub(in crate::shard::execution) fn is_urgent(&self, hash: u128) -> bool {
-        self.locks.keys.contains_key(&hash) || self.reads.rereads_key(hash)
+        self.locks.has(hash) || self.reads.rereads_key(hash)
     }
 
     /// The tree of a key that a batch holds. The batch may write the root again, even if the stored one has expired.

@@ -32,7 +32,7 @@ impl Default for Thresholds {
 
 #[derive(Default)]
 pub(super) struct Attempt {
-    pub(super) thresholds: Thresholds,
+    thresholds: Thresholds,
     /// The keys that it has asked for, by their hashes.
     pub(super) keys: KeyMap<OwnedKey>,
     /// It has begun with so many keys that only the declared ones have leases.
@@ -42,7 +42,7 @@ pub(super) struct Attempt {
     /// The memory of the keys, without their values.
     key_bytes: usize,
     /// Its keys have found no room, so it locks no more.
-    pub(super) lacks_memory: bool,
+    lacks_memory: bool,
     pub(super) locks: LockSet,
     pub(super) lock_timeouts: u32,
     pub(super) progress_us: u64,
