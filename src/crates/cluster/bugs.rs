@@ -24,6 +24,9 @@ pub(crate) const FOUNDINGS_MERGE: Bug = Bug::new("foundings-merge");
 /// A replica ignores its promises when it stores a SET, so a value that a concurrent round creates can hide that SET.
 pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-set");
 
+/// The accept of a tombstone does not report a SET that has arrived since its prepare, so a transaction misses that SET.
+pub(crate) const TOMBSTONE_REPORTS_NO_SET: Bug = Bug::new("tombstone-reports-no-set");
+
 /// A SET takes a partial replica's word that it has missed no version, so an older value outlives it.
 pub(crate) const PARTIAL_REPLICA_PROVES_OVERWRITE: Bug = Bug::new("partial-replica-proves-overwrite");
 
@@ -114,6 +117,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     CONDITIONAL_PREEMPTS_ROUND,
     CONDITIONAL_TO_SILENT_REPLICAS,
     BALLOT_BESIDE_FULL_REPLICA,
+    TOMBSTONE_REPORTS_NO_SET,
     CONDITIONAL_WITHOUT_MAJORITY,
     PROPOSER_DOES_NOT_HOLD,
     PROPOSER_STORES_AT_ONCE,

@@ -26,6 +26,7 @@ use self::proposal::Proposal;
 use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::bugs;
 use crate::coordinator::compose::{Composed, Gathered, Obstacle, SavedWrite, WriteRef, compose, shrink};
 use crate::coordinator::copies::{Copies, OWN_COPY, Progress, Urgency, WriteKind};
 use crate::coordinator::written_objects::return_object;
@@ -662,8 +663,12 @@ impl Put {
         if is_alone {
             let object = ObjectView::checked_before(&self.copies.object);
             assert!(object.context().covers(dot), "the client's next write replaces this one");
-            // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
-            let is_checked = self.has_value && (self.is_blind || self.grant.is_some());
+            // A write with a client's context is meant to leave siblings. A tombstone hides nothing, but a transaction that
+            // writes one has to learn of the SET that it has not read (rule TX4).
+            let is_checked = match self.grant {
+                Some(_) => self.has_value || !bugs::TOMBSTONE_REPORTS_NO_SET.is_on(),
+                None => self.has_value && self.is_blind,
+            };
             match self.beside.max(beside) {
                 Some(newest) if is_checked && context.reports_conflicts_to(reply_to.0) => {
                     context.answer_written_beside(reply_to, dot, object.context().bytes(), newest);

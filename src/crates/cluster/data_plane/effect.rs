@@ -28,7 +28,7 @@ pub enum Answer {
         /// [`crate::data_plane::token::Token`]).
         context: Span,
     },
-    /// A blind or Paxos write of a value has met its quorum, but one replica has versions that the write does not
+    /// A blind write of a value, or a Paxos write, has met its quorum, but one replica has versions that the write does not
     /// replace (rule S16). A command that guarantees an overwrite resolves the conflict before it replies.
     WrittenBeside {
         /// The write's dot.

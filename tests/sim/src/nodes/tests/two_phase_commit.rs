@@ -227,6 +227,25 @@ fn a_transaction_that_sees_a_set_sees_the_one_before() {
     }
 }
 
+/// The tombstone of `$x` is not known to be chosen, so the transaction writes it again instead of validating it.
+#[test]
+fn a_transaction_that_rewrites_a_tombstone_notices_a_set() {
+    let audit_beside_sets = || {
+        let mut stage = Stage::new([1, 1]);
+        // Only the proposer of a conditional accept learns of its commit.
+        stage.world.run_for(20 * MILLISECOND);
+        assert_eq!(stage.ask(0, "DEL $x"), "1");
+        let client = stage.begin_until(0, AUDIT, |subject, it| subject == Y && it.from == 0);
+        stage.world.run_for(5 * MILLISECOND);
+        assert_eq!([stage.ask(1, "SET $x 20"), stage.ask(1, "SET $y 30")], ["+OK", "+OK"]);
+        stage.world.deliver_held();
+        stage.receive(client, 1)
+    };
+    assert_eq!(audit_beside_sets(), "20 30");
+    let _on = annulus::deliberate_bug("tombstone-reports-no-set").unwrap().switch_on();
+    assert_eq!(audit_beside_sets(), "30");
+}
+
 #[test]
 fn a_fourth_attempt_tolerates_a_set_unless_transactions_are_strict() {
     for (mode, races) in [("auto", 1), ("strict", 0)] {
