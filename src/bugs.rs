@@ -4,9 +4,6 @@
 
 use annulus_object::mutation::Bug;
 
-/// A watched key that a transaction only reads votes with the written ones, so a write of it can go unnoticed.
-pub(crate) const WATCHED_KEYS_VOTE_TOGETHER: Bug = Bug::new("watched-keys-vote-together");
-
 /// A MULTI that only reads or sets keys runs key by key on a healthy cluster, so two of them can interleave.
 pub(crate) const PLAIN_MULTI_RUNS_PER_KEY: Bug = Bug::new("plain-multi-runs-per-key");
 
@@ -77,20 +74,28 @@ pub(crate) const DELTA_LISTS_ONE_REPLICA: Bug = Bug::new("delta-lists-one-replic
 /// An optimistic lock votes without comparing its key with what the batch has read.
 pub(crate) const OPTIMISTIC_LOCK_NOT_CHECKED: Bug = Bug::new("optimistic-lock-not-checked");
 
-/// A batch with optimistic locks validates its reads while it still locks the keys that it writes.
-pub(crate) const READS_VOTE_BEFORE_LAST_LOCK: Bug = Bug::new("reads-vote-before-last-lock");
+/// A batch validates its reads while its intents are under way.
+pub(crate) const READS_VALIDATED_BEFORE_INTENTS: Bug = Bug::new("reads-validated-before-intents");
 
-/// An optimistic lock of a key that is only read accepts a later write of the same value.
-pub(crate) const READ_VALIDATED_BY_VALUE: Bug = Bug::new("read-validated-by-value");
+/// A batch does not notice a SET that has replaced one of its intents before another was chosen.
+pub(crate) const WRITES_NOT_VALIDATED: Bug = Bug::new("writes-not-validated");
 
-/// Beside optimistic locks, the delete of an absent cart is validated and released before the last key is locked.
-pub(crate) const ABSENT_DELETE_VOTES_EARLY: Bug = Bug::new("absent-delete-votes-early");
+/// The validation of an absent key counts although a value may have come and gone without a trace.
+pub(crate) const LATE_VALIDATION_COUNTS: Bug = Bug::new("late-validation-counts");
+
+/// A transaction relies on a version in this node's copy that is not known to be chosen.
+pub(crate) const UNCHOSEN_COPY_READ: Bug = Bug::new("unchosen-copy-read");
+
+/// A transaction finds a key expired without a promise, so an extension that is under way can still succeed.
+pub(crate) const EXPIRED_COPY_READ: Bug = Bug::new("expired-copy-read");
 
 const ALL: &[Bug] = &[
-    READ_VALIDATED_BY_VALUE,
-    ABSENT_DELETE_VOTES_EARLY,
     OPTIMISTIC_LOCK_NOT_CHECKED,
-    READS_VOTE_BEFORE_LAST_LOCK,
+    READS_VALIDATED_BEFORE_INTENTS,
+    WRITES_NOT_VALIDATED,
+    LATE_VALIDATION_COUNTS,
+    UNCHOSEN_COPY_READ,
+    EXPIRED_COPY_READ,
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
     UNCONFIRMED_VIEW_IS_READ,
@@ -116,7 +121,6 @@ const ALL: &[Bug] = &[
     READ_SUPERSEDES_MERGE,
     CLEANUP_SUPERSEDES_MERGE,
     EXPIRED_SET_HIDES_NOTHING,
-    WATCHED_KEYS_VOTE_TOGETHER,
     PLAIN_MULTI_RUNS_PER_KEY,
     MULTI_WITH_MESSAGE_TEARS,
     STALE_COPY_ANSWERS,

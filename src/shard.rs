@@ -384,6 +384,12 @@ impl<D: Disk> Shard<D> {
         self.execution.transactions.thresholds.short_passes = short_passes;
     }
 
+    /// Gives every round of a transaction a prepare phase, as if its keys were contended.
+    #[cfg(feature = "testing")]
+    pub fn set_prepares_transactions(&mut self, always: bool) {
+        self.execution.transactions.thresholds.uses_own_copies = !always;
+    }
+
     /// Lowers the sibling limit, so that a few deferred writes reach it.
     #[cfg(feature = "testing")]
     pub fn limit_siblings(&mut self, siblings_max: usize) {

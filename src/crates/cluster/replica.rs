@@ -421,9 +421,12 @@ fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Heade
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
 fn is_promised(context: &mut EventContext<'_>, mark: Fingerprint, key: &Key<'_>, object: ObjectView<'_>) -> bool {
     let Some(newest) = object.latest() else { return false };
+    let is_own = context.common.acceptor.awaits_forwarded(key.hash);
     let is_promised = is_acceptor(context, key.partition, mark)
         && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok();
-    conditional::note_contention(context, key.hash);
+    if !is_own {
+        conditional::note_contention(context, key.hash);
+    }
     is_promised
 }
 

@@ -336,7 +336,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         let mut key = DetachedKey::of(&mut self.source);
         key.waiters = waiters;
         let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));
-        key.new_id = Some(self.source.new_id(core, value_dot));
+        key.new_id = Some(self.source.new_id(&core.cluster, core.now.unix_ms, value_dot));
         key.tree = self.source.take_tree();
         Some(LongCommand::new(core, task.command()?.clone(), key, task.stops.seed()))
     }

@@ -42,7 +42,7 @@ use annulus_object::{Context, Dot, Write};
 
 use self::lone_write::Attempt;
 pub(super) use self::lone_write::LoneWrite;
-pub(super) use self::own_copy::is_self_contained;
+pub(super) use self::own_copy::{allows_own_copy, is_self_contained, needs_no_merge};
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};

@@ -3,14 +3,23 @@
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::data_plane::event::{Get, Put, Quorum};
-use annulus_object::Write;
 use annulus_object::keyspace::Policy;
+use annulus_object::{Dot, Write};
 
 use super::own_writes::OwnWrite;
 use super::request::Target;
 use super::suspects::request_options;
 use crate::commands::consistency::ClientOptions;
 use crate::shard::core::Core;
+
+/// How a round has read its key.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Basis {
+    /// By the prepare of this request.
+    Prepared(ClientToken),
+    /// From this node's own copy, which had this version. The write is a conditional accept.
+    OwnCopy(Option<Dot>),
+}
 
 /// A read of a command's key.
 #[inline(always)]

@@ -15,16 +15,16 @@ use annulus_object::value::{self, Receipt, Receipts};
 
 use crate::commands::draft::{Change, NewValue};
 use crate::commands::read_object::{KEPT_MS, ReadObject, kept_until_ms};
-use crate::shard::core::Core;
+use crate::shard::core::{Core, Surroundings};
 
 /// The clock up to which a key's history may have left no trace in an object.
 pub(super) fn history_clock<D: Disk>(
     engine: &Engine<D>,
-    core: &Core,
+    cluster: &Surroundings,
     partition: u16,
     object: &ReadObject<'_>,
 ) -> Clock {
-    object.highest().max(core.cluster.view.dead).max(engine.floor(partition)).max(engine.eviction_horizon(partition))
+    object.highest().max(cluster.view.dead).max(engine.floor(partition)).max(engine.eviction_horizon(partition))
 }
 
 pub(super) fn receipts_of<D: Disk>(
@@ -34,7 +34,7 @@ pub(super) fn receipts_of<D: Disk>(
     object: &ReadObject<'_>,
 ) -> Receipts {
     let stored = object.shown_or_retained().and_then(|shown| shown.value);
-    Receipts::of_stored(stored, history_clock(engine, core, partition, object))
+    Receipts::of_stored(stored, history_clock(engine, &core.cluster, partition, object))
 }
 
 /// Completes a change that writes a collection with a receipt.
@@ -53,7 +53,7 @@ pub(super) fn add_receipt<D: Disk>(
     if object.highest().unix_ms() + KEPT_MS < core.now.unix_ms {
         receipts.keep_newest(0);
     }
-    let base = history_clock(engine, core, partition, object);
+    let base = history_clock(engine, &core.cluster, partition, object);
     let receipt = Receipt { node: core.cluster.view.own.raw(), token: core.next_random(), base };
     receipts.add(receipt);
     receipts.append_to(stored);

@@ -16,7 +16,7 @@ use annulus_object::{Context, Write};
 
 use super::Execution;
 use super::operations::Purpose;
-use super::protocol_requests::majority_quorum;
+use super::protocol_requests::{Basis, majority_quorum};
 use crate::shard::core::Core;
 
 impl<D: Disk> Execution<D> {
@@ -28,11 +28,11 @@ impl<D: Disk> Execution<D> {
         self.tell(core, Event::PrepareToDelete(get));
     }
 
-    /// Ends a prepared round with a write that replaces the versions of a context. Returns the token of that request.
+    /// Ends a round with a write that replaces the versions of a context. Returns the token of that request.
     pub(super) fn accept_register(
         &mut self,
         core: &Core,
-        prepare: ClientToken,
+        basis: Basis,
         key: Key<'_>,
         write: Write<'_>,
         context: &Context,
@@ -53,7 +53,7 @@ impl<D: Disk> Execution<D> {
             quorum: majority_quorum(core),
             deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
         };
-        self.tell_with(core, Event::ClaimedPut { claim: prepare, put }, options);
+        self.accept(core, basis, put, options);
         client
     }
 

@@ -7,7 +7,7 @@
 //! ```text
 //! coordinator   scheduler ─▶ coordinator: lock, run ─┬─▶ two_phase ─▶ commit_records ─▶ reply
 //!                                 │                  └─▶ local_commit, standalone
-//! participant                   locks                    intents ─────────────────────▶ cleanup
+//! participant                   locks                    intents, validation ─────────▶ cleanup
 //! any reader    intent_reads ─▶ outcomes ─▶ the coordinator, or else commit_records
 //! ```
 //!
@@ -69,8 +69,12 @@ pub(in crate::shard) enum TransactionEvent {
 /// A request of this module in the replication protocol.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TransactionRequest {
-    /// The intent, validation or rewrite of the locked key with this hash.
-    Vote(u128),
+    /// The intent or rewrite of the locked key with this hash.
+    Write(u128),
+    /// The second prepare of its lease.
+    Renewal(u128),
+    /// The read that validates it without a lease.
+    Check { hash: u128, is_final: bool },
     /// The prepare or the accept of this partition's commit record.
     CommitRecord(u16),
 }
@@ -248,9 +252,8 @@ impl<D: Disk> Execution<D> {
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
             Message::Local(message) => self.on_local_message(core, answers, message),
-            Message::Prepare { id, hash, result, is_optimistic } => {
-                self.on_prepare(core, id, hash, *result, is_optimistic)
-            }
+            Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
+            Message::Validate { hash, is_final } => self.on_validate(core, hash, is_final),
             Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),
             Message::Finish { id, hash, decision, is_large } => self.on_finish(core, id, hash, decision, is_large),
@@ -272,7 +275,9 @@ impl<D: Disk> Execution<D> {
         effects: &Effects,
     ) {
         match request {
-            TransactionRequest::Vote(hash) => self.on_vote_answer(core, hash, answer, effects),
+            TransactionRequest::Write(hash) => self.on_write_answer(core, hash, answer, effects),
+            TransactionRequest::Renewal(hash) => self.on_renewal_answer(core, hash, answer),
+            TransactionRequest::Check { hash, is_final } => self.on_check_answer(core, hash, is_final, answer, effects),
             TransactionRequest::CommitRecord(partition) => {
                 self.on_record_answer(core, partition, token, answer, effects)
             }

@@ -31,11 +31,16 @@ use crate::shard::core::Core;
 const REREAD_US: u64 = 2_000_000;
 /// The longest time from the start of a read to the end of the next. The rest of a dead version's lifetime allows 3 s for
 /// its write (rule X3), and 1 s for clock skew.
-const GAP_US: u64 = (Limits::PRODUCTION.passed_after_ms - 4_000) * 1000;
+pub(super) const GAP_US: u64 = (Limits::PRODUCTION.passed_after_ms - 4_000) * 1000;
 /// A new dot is at most this much behind the cluster's time, however slow its node's clock is.
 const DOT_LAG_MS: u64 = Limits::PRODUCTION.hint_age_ms;
 /// The most rereads of a core in flight.
 const REREADS_MAX: usize = 128;
+
+/// Whether a flush marker or an eviction horizon may have removed a write that was made after this time.
+pub(super) fn may_cover_writes_since(horizon: Clock, unix_ms: u64) -> bool {
+    horizon != Clock::ZERO && horizon.unix_ms() + DOT_LAG_MS >= unix_ms
+}
 
 /// The time of a read, and the events that had removed versions without a trace by its end.
 #[derive(Debug, Clone)]
@@ -76,7 +81,7 @@ impl ReadPoint {
 
     /// Whether such a version may have been flushed or evicted before the `next` read.
     fn may_lose_version(&self, next: &Self) -> bool {
-        let is_recent = |horizon: Clock| horizon.unix_ms() + DOT_LAG_MS >= self.began_unix_ms;
+        let is_recent = |horizon: Clock| may_cover_writes_since(horizon, self.began_unix_ms);
         let is_flushed = next.flush != self.flush || self.unheard_flush.is_some_and(is_recent);
         let is_evicted = next.eviction_horizon != self.eviction_horizon && is_recent(next.eviction_horizon);
         (is_flushed || is_evicted) && !mutated(Mutation::WatchIgnoresHorizons)

@@ -44,7 +44,7 @@ use crate::base::ids::{Fingerprint, Home, NodeId, RequestId, StoreToken};
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
-use crate::coordinator::write_batches::{BatchedCopy, COPY_BYTES_MAX};
+use crate::coordinator::write_batches::{ACCEPT_BYTES_MAX, BatchedCopy, COPY_BYTES_MAX};
 use crate::data_plane::effect::{Effect, Span};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
@@ -282,7 +282,7 @@ impl Copies {
 
     #[inline]
     fn fits_batch(&self) -> bool {
-        self.key.len() + self.object.len() <= COPY_BYTES_MAX
+        self.key.len() + self.object.len() <= if self.is_claimed { ACCEPT_BYTES_MAX } else { COPY_BYTES_MAX }
     }
 
     #[inline]

@@ -31,6 +31,8 @@ use crate::data_plane::message::{BATCH_ENTRIES_MAX, BatchEntry, BatchMessage, En
 const BATCH_BYTES_MAX: usize = 60 << 10;
 /// A larger copy is sent alone: a batch would save it little, and copy it twice more.
 pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
+/// An accept may be larger, because only a batch carries a condition. An intent has the root of a tree twice.
+pub(crate) const ACCEPT_BYTES_MAX: usize = 48 << 10;
 /// The buffer capacity that a batch retains for reuse: enough for a full batch of short values.
 const KEEP_BYTES: usize = 16 << 10;
 

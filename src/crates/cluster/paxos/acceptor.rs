@@ -225,7 +225,7 @@ impl Grant {
 
 /// The acceptor state of one key.
 #[derive(Debug, Clone, Copy)]
-struct Promise {
+pub(crate) struct Promise {
     ballot: Dot,
     /// The last ballot whose write a majority has accepted, as its coordinator has seen.
     committed: Clock,
@@ -242,12 +242,24 @@ enum Conditional {
     Held,
     /// This node has accepted it from that proposer.
     AcceptedFrom(NodeId),
+    /// None, but the accept that comes next is no contention: this node has forwarded that write itself.
+    Forwarded,
 }
 
 impl Promise {
     /// Whether the round that it was given to has sent its write. One that writes nothing does not tell the acceptors.
-    fn has_ended(&self) -> bool {
-        self.ballot.actor == Actor::CLAIMS || self.committed == self.ballot.clock
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ballot.actor == Actor::CLAIMS || self.is_committed(self.ballot.clock)
+    }
+
+    /// Whether this core knows that a majority has accepted the write of a ballot.
+    pub(crate) fn is_committed(&self, ballot: Clock) -> bool {
+        self.committed == ballot
+    }
+
+    /// Whether another node has had a round of the key lately.
+    pub(crate) fn is_contended(&self, now_us: u64) -> bool {
+        now_us < self.contended_until_us
     }
 
     /// Whether a conditional accept would disturb the round that it was given to.
@@ -333,7 +345,7 @@ impl Acceptor {
 
     /// Whether this core knows that a majority has accepted the write of a ballot.
     pub(crate) fn is_committed(&self, hash: u128, ballot: Clock) -> bool {
-        self.of(hash).is_some_and(|promise| promise.committed == ballot)
+        self.of(hash).is_some_and(|promise| promise.is_committed(ballot))
     }
 
     /// Whether the last ballot that another node has sent for a key was a prepare.
@@ -344,7 +356,30 @@ impl Acceptor {
     /// Whether no round of a key is under way, and none of another node was lately.
     #[inline]
     pub(crate) fn is_free(&self, hash: u128, now_us: u64) -> bool {
-        self.of(hash).is_none_or(|promise| promise.has_ended() && promise.contended_until_us <= now_us)
+        self.of(hash).is_none_or(|promise| promise.has_ended() && !promise.is_contended(now_us))
+    }
+
+    /// The state of a key, which this call keeps from being evicted soon.
+    #[inline]
+    pub(crate) fn recall(&mut self, hash: u128) -> Option<Promise> {
+        if let Some(promise) = self.newer.get(&hash) {
+            return Some(*promise);
+        }
+        let promise = self.older.remove(&hash)?;
+        self.insert(hash, promise);
+        Some(promise)
+    }
+
+    /// Notes that this node has forwarded the write of a key's round to its proposer.
+    pub(crate) fn note_forwarded(&mut self, hash: u128) {
+        if let Some(promise) = self.of_mut(hash).filter(|promise| promise.conditional == Conditional::No) {
+            promise.conditional = Conditional::Forwarded;
+        }
+    }
+
+    /// Whether no ballot of a key has arrived since then.
+    pub(crate) fn awaits_forwarded(&self, hash: u128) -> bool {
+        self.of(hash).is_some_and(|promise| promise.conditional == Conditional::Forwarded)
     }
 
     /// Lets a key that has a promise count as contended until then.

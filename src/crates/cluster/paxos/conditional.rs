@@ -23,10 +23,11 @@ use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId, PartitionId};
 use crate::bugs;
 use crate::coordinator::compose::WriteRef;
-use crate::coordinator::write_batches::COPY_BYTES_MAX;
+use crate::coordinator::write_batches::ACCEPT_BYTES_MAX;
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::versions::Versions;
+use crate::paxos::OwnCopy;
 use crate::paxos::acceptor::{Grant, is_acceptor, promises_needed};
 use crate::paxos::unsynced::UnsyncedVersions;
 use crate::placement::route::HealthyPartition;
@@ -62,8 +63,40 @@ impl Base {
 
 /// Appends this node's object of a key, if a conditional accept is likely to succeed on it.
 pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, out: &mut Vec<u8>) -> bool {
-    let now_us = context.now.steady_us;
-    let heard_since_us = now_us.saturating_sub(HEARD_US + 2 * context.round_trip_us());
+    context.common.acceptor.is_free(key.hash, context.now.steady_us) && read_own_copy(context, key, quorum, out)
+}
+
+/// The same for a transaction, which may also only read the key. That needs no conditional accept, so the promise of an
+/// earlier round is no obstacle.
+pub(crate) fn read_for_lock(
+    context: &mut EventContext<'_>,
+    key: &Key<'_>,
+    quorum: Quorum,
+    out: &mut Vec<u8>,
+) -> Option<OwnCopy> {
+    let promise = context.common.acceptor.recall(key.hash);
+    let is_contended = promise.is_some_and(|promise| promise.is_contended(context.now.steady_us));
+    let start = out.len();
+    if is_contended || !read_own_copy(context, key, quorum, out) {
+        return None;
+    }
+    let is_free = promise.is_none_or(|promise| promise.has_ended());
+    if out.len() == start {
+        return Some(OwnCopy { is_chosen: true, is_forgotten: false, is_free });
+    }
+    let dot = ObjectView::checked_before(&out[start..]).only_sibling()?.dot;
+    let is_paxos_write = dot.actor == Actor::CLAIMS;
+    let is_chosen = if is_paxos_write {
+        promise.is_some_and(|promise| promise.is_committed(dot.clock))
+    } else {
+        dot.clock <= context.store.floor(key.partition)
+    };
+    Some(OwnCopy { is_chosen, is_forgotten: is_paxos_write && promise.is_none(), is_free })
+}
+
+#[inline]
+fn read_own_copy(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, out: &mut Vec<u8>) -> bool {
+    let heard_since_us = context.now.steady_us.saturating_sub(HEARD_US + 2 * context.round_trip_us());
     let is_heard = |replica: &NodeId| {
         *replica == context.common.node
             || context.common.latencies.has_replied(*replica, heard_since_us)
@@ -72,8 +105,7 @@ pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum
     let Some(HealthyPartition { replicas, .. }) = context.healthy(key.partition) else { return false };
     applies(context, key.partition, replicas, quorum)
         && replicas.iter().all(is_heard)
-        && context.common.acceptor.is_free(key.hash, now_us)
-        && context.store.object_bytes(key) < COPY_BYTES_MAX
+        && context.store.object_bytes(key) < ACCEPT_BYTES_MAX
         && context.store.object_at_once(Home::Owned(key.partition), key, out)
 }
 
@@ -132,7 +164,7 @@ pub(crate) fn propose(
         context.refresh_fullness();
     }
     let is_able = applies(context, key.partition, healthy.replicas, quorum)
-        && write.bytes() < COPY_BYTES_MAX
+        && write.bytes() < ACCEPT_BYTES_MAX
         && context.common.limits.takes_value(write.wanted.value)
         && is_ready(context, key.partition)
         && context.can_propose();

@@ -9,6 +9,7 @@ use crate::data_plane::effect::Effects;
 use crate::data_plane::event::{Key, Now, Put, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Store;
+use crate::paxos::OwnCopy;
 use crate::paxos::conditional::{self, Base};
 use crate::placement::route::Routes;
 
@@ -27,6 +28,21 @@ impl Shard {
         let context =
             &mut EventContext { now, store, routes, effects: &mut Effects::default(), common: &mut self.common };
         conditional::read_if_free(context, key, quorum, out)
+    }
+
+    /// The same for a key of a transaction, which may also validate the object by a read of a majority.
+    pub fn read_for_lock(
+        &mut self,
+        now: Now,
+        key: &Key<'_>,
+        quorum: Quorum,
+        store: &mut dyn Store,
+        routes: &dyn Routes,
+        out: &mut Vec<u8>,
+    ) -> Option<OwnCopy> {
+        let context =
+            &mut EventContext { now, store, routes, effects: &mut Effects::default(), common: &mut self.common };
+        conditional::read_for_lock(context, key, quorum, out)
     }
 
     /// Commits a write as a CASPaxos round, provided that `base` is the key's only version. With `None` the key must be

@@ -211,7 +211,7 @@ impl<D: Disk> Execution<D> {
         };
         if must_fence || matches!(round.tasks[0].kind, TaskKind::Rewrite) {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
-            let past = history_clock(self.engine(), core, target.key.partition, object);
+            let past = history_clock(self.engine(), &core.cluster, target.key.partition, object);
             context.insert(Dot::new(past.next(), Actor::CLAIMS));
         }
         self.tasks.of(round.hash).begin_commit(core);

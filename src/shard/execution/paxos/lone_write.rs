@@ -136,6 +136,7 @@ impl<D: Disk> Execution<D> {
         let is_possible = !core.cluster.is_standalone()
             && !self.tasks.is_closed()
             && !self.observers.has_interest
+            && !self.transactions.has_intent(hash)
             && !mutated(Mutation::DeleteWithoutPaxos)
             && !bugs::STALE_COPY_ANSWERS.is_on();
         let queue = self.tasks.of(hash);

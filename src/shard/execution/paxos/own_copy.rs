@@ -2,7 +2,8 @@
 //! accept. The other replicas take that only if they have the same version.
 //!
 //! The copy may be stale, so only a committed write proves the replies right. A batch that changes nothing, or needs more
-//! than one plain write, runs again in a classic round. So does one whose write all other replicas have refused.
+//! than one plain write, runs again in a classic round. So does one whose write all other replicas have refused. An intent
+//! whose outcome this core knows is a base like any other, so the cleanup of a transaction takes this path too.
 //!
 //! Invariant: a run on the own copy has no effect but through its write.
 
@@ -10,6 +11,7 @@ use std::collections::VecDeque;
 
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_engine::Disk;
+use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value;
 
 use super::Round;
@@ -17,18 +19,20 @@ use super::preparation::needs_preparation;
 use crate::bugs;
 use crate::commands::draft::Change;
 use crate::commands::read_object::{ReadObject, without_flushed};
-use crate::shard::core::Core;
-use crate::shard::execution::deferred::{has_versions, is_cart};
+use crate::shard::core::{Core, Surroundings};
+use crate::shard::execution::batch::Missing;
+use crate::shard::execution::deferred::has_versions;
 use crate::shard::execution::own_writes::OwnWrites;
 use crate::shard::execution::protocol_requests::quorum;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
+use crate::shard::execution::transaction::CleanupWaiter;
 use crate::shard::execution::write_set::WriteSet;
 use crate::shard::execution::{Answers, Execution};
 
 /// The write of a larger command would not fit a conditional accept, so the command would run twice.
 const COMMAND_BYTES_MAX: usize = 15 << 10;
 
-/// Whether a batch has only ordinary commands. A key that is served when cut off has to learn of that before it is written.
+/// Whether a batch has only ordinary commands.
 #[inline]
 pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
     let is_plain = |task: &Task| {
@@ -36,19 +40,36 @@ pub(super) fn is_ordinary(core: &Core, tasks: &VecDeque<Task>) -> bool {
         matches!(task.kind, TaskKind::Run(_)) && is_short && !task.is_solo && !task.is_long
     };
     let Some(first) = tasks[0].command() else { return false };
-    tasks.iter().all(is_plain) && !is_cart(core, &first.policy) && !core.cluster.serves_cut_off(&first.policy)
+    tasks.iter().all(is_plain) && allows_own_copy(&core.cluster, &first.policy)
+}
+
+/// A cart needs its connection's writes. A key that is served when cut off has to learn of that before it is written.
+#[inline]
+pub(in crate::shard::execution) fn allows_own_copy(cluster: &Surroundings, policy: &Policy) -> bool {
+    policy.conflicts != Conflicts::Merge && !cluster.serves_cut_off(policy)
 }
 
 /// Whether an object is empty, or has one version that needs no other key and no other round.
 #[inline(always)]
 pub(in crate::shard::execution) fn is_self_contained(object: &ReadObject<'_>) -> bool {
+    is_one_version(object, |typed| !value::is_paged(typed))
+}
+
+/// The same, but the version may be the root of a tree.
+#[inline]
+pub(in crate::shard::execution) fn needs_no_merge(object: &ReadObject<'_>) -> bool {
+    is_one_version(object, |typed| !value::is_paged(typed) || !value::is_cumulative(typed))
+}
+
+#[inline(always)]
+fn is_one_version(object: &ReadObject<'_>, is_allowed: impl Fn(&[u8]) -> bool) -> bool {
     if object.encoded().is_empty() {
         return true;
     }
     let only = if object.shows_only_sibling() { object.shown() } else { object.only_sibling() };
     let Some(only) = only else { return false };
     let Some(typed) = only.value.filter(|stored| value::is_typed(stored)) else { return true };
-    !value::is_intent(typed) && !value::is_paged(typed) && !value::is_deferred(typed) && !has_versions(object)
+    is_allowed(typed) && !value::is_intent(typed) && !value::is_deferred(typed) && !has_versions(object)
 }
 
 /// Whether a change of such an object needs a write.
@@ -82,17 +103,31 @@ impl<D: Disk> Execution<D> {
         hash: u128,
         tasks: VecDeque<Task>,
     ) -> Result<(), VecDeque<Task>> {
-        if !is_ordinary(core, &tasks) {
+        let target = tasks[0].target();
+        let is_cleanup = match tasks[0].kind {
+            TaskKind::Lock(batch) => return self.lock_own_copy_in_turn(core, batch, tasks),
+            TaskKind::Cleanup(CleanupWaiter::Nobody | CleanupWaiter::Entry(_)) => {
+                allows_own_copy(&core.cluster, target.policy)
+            }
+            _ => false,
+        };
+        if !is_cleanup && !is_ordinary(core, &tasks) {
             return Err(tasks);
         }
-        let target = tasks[0].target();
         let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.options, target.policy)) else {
             return Err(tasks);
         };
-        let unflushed = without_flushed(&bytes, core.cluster.view.dead);
+        let resolved = self.transactions.resolve_decided(&bytes);
+        let unflushed = without_flushed(resolved.as_ref().map_or(&bytes, |(image, _)| image), core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
-        let result = if may_run_on(core, &self.own_writes, target.options.client, hash, &object) {
-            self.run_on_own_copy(core, answers, Round::new(hash, tasks, CommitMode::Paxos), object)
+        let is_usable = if is_cleanup {
+            resolved.is_some() && needs_no_merge(&object)
+        } else {
+            may_run_on(core, &self.own_writes, target.options.client, hash, &object)
+        };
+        let result = if is_usable {
+            let intent = resolved.as_ref().map(|(_, outcome)| *outcome);
+            self.run_on_own_copy(core, answers, Round { intent, ..Round::new(hash, tasks, CommitMode::Paxos) }, object)
         } else {
             Err(tasks)
         };
@@ -120,6 +155,10 @@ impl<D: Disk> Execution<D> {
                 self.on_committed(core, answers, round, None);
                 Ok(())
             }
+            Err(Missing::Transaction) => {
+                self.suspend(core, answers, round, Missing::Transaction);
+                Ok(())
+            }
             Ok(_) | Err(_) => {
                 (core.hits, core.misses) = lookups;
                 Err(round.tasks)
@@ -128,9 +167,9 @@ impl<D: Disk> Execution<D> {
     }
 }
 
-/// Whether a batch's result is a change that one write commits.
+/// Whether a batch's result is a change that one write commits. A round always replaces an intent (rule TX7).
 fn is_one_write(core: &Core, round: &Round, object: &ReadObject<'_>, write_set: &WriteSet) -> bool {
-    writes(object, &write_set.change)
+    (writes(object, &write_set.change) || round.intent.is_some())
         && round.checkpoint.is_none()
         && round.long_reply.is_none()
         && !needs_preparation(core, round, object, &write_set.change)

@@ -14,6 +14,7 @@ use annulus_cluster::base::ids::{ClientToken, Home, NodeId, StoreToken};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::Effect;
 use annulus_cluster::data_plane::event::{Event, Key, Now, Put, Quorum};
+use annulus_cluster::paxos::OwnCopy;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::{Dot, ObjectView};
@@ -24,7 +25,9 @@ use crate::node::core_map::CoreMap;
 use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
-use crate::shard::core::Core;
+use crate::shard::core::{Core, Surroundings};
+use crate::shard::execution::protocol_requests::Basis;
+use crate::shard::execution::request::Target;
 use crate::shard::execution::{Answers, Applied, Execution};
 
 /// The interval between protocol ticks.
@@ -88,7 +91,37 @@ impl<D: Disk> Execution<D> {
         is_free.then(|| std::mem::take(own_copy))
     }
 
-    /// Sends the write of a command that has run on such an object, whose version was `base`.
+    /// The same for a key of a transaction, with what this node knows about the object.
+    #[inline]
+    pub(in crate::shard::execution) fn read_for_lock(
+        &mut self,
+        cluster: &Surroundings,
+        now: Now,
+        target: Target<'_>,
+    ) -> Option<(Vec<u8>, OwnCopy)> {
+        let quorum = cluster.quorum(target.options.consistency, target.policy);
+        let mut object = Vec::new();
+        let routes = &*cluster.view.routes;
+        let known =
+            self.replication.shard.read_for_lock(now, &target.key, quorum, &mut self.store, routes, &mut object)?;
+        Some((object, known))
+    }
+
+    /// Sends the write of a CASPaxos round.
+    pub(in crate::shard::execution) fn accept(
+        &mut self,
+        core: &Core,
+        basis: Basis,
+        put: Put<'_>,
+        options: RequestOptions,
+    ) {
+        match basis {
+            Basis::Prepared(claim) => self.tell_with(core, Event::ClaimedPut { claim, put }, options),
+            Basis::OwnCopy(base) => self.accept_if_unchanged(core, &put, base, options),
+        }
+    }
+
+    /// Sends the write of a command that has run on this node's own copy, whose version was `base`.
     pub(in crate::shard::execution) fn accept_if_unchanged(
         &mut self,
         core: &Core,

@@ -179,6 +179,12 @@ impl Cleanups {
 }
 
 impl Transactions {
+    /// Whether a batch of this node has left an intent in a key, whose cleanup has not begun.
+    #[inline]
+    pub(in crate::shard::execution) fn has_intent(&self, hash: u128) -> bool {
+        self.is_active && self.cleanups.delayed.contains_key(&hash)
+    }
+
     pub(in crate::shard::execution) fn on_cleanup_ended(&mut self, hash: u128, waiter: CleanupWaiter, is_clean: bool) {
         self.cleanups.checkpoints.remove(&hash);
         self.cleanups.in_flight -= 1;

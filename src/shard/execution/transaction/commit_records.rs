@@ -10,7 +10,7 @@ use annulus_cluster::data_plane::effect::{Answer, Effects, Failure};
 use annulus_cluster::data_plane::store::Store;
 use annulus_cluster::paxos::acceptor::can_prepare;
 use annulus_cluster::transaction::decision::{self, Decision, Outcome};
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Key};
 use annulus_object::value::transaction::{BatchId, CommitRecord};
 use annulus_object::{Actor, Clock, Dot, Write};
 use annulus_replica_store::ReplicaStore;
@@ -22,7 +22,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::operations::Purpose;
-use crate::shard::execution::protocol_requests::majority_quorum;
+use crate::shard::execution::protocol_requests::{Basis, majority_quorum};
 
 /// The removal of an entry waits this long for a round that it can share.
 const REMOVAL_DELAY_US: u64 = 200_000;
@@ -99,6 +99,8 @@ struct Register {
     /// The changes of the accept in flight.
     written: Vec<(Request, Sequel)>,
     has_round: bool,
+    /// The last round has run on this node's own copy, and has not succeeded. So the next one has a prepare phase.
+    has_tried_own_copy: bool,
     retry_us: u64,
 }
 
@@ -178,7 +180,7 @@ fn purpose_of(partition: u16) -> Purpose {
 }
 
 impl<D: Disk> Execution<D> {
-    pub(super) fn begin_record_rounds(&mut self, core: &Core) {
+    pub(super) fn begin_record_rounds(&mut self, core: &mut Core) {
         let records = &mut self.transactions.records;
         let now_us = core.now_us();
         let mut due = Vec::new();
@@ -192,8 +194,28 @@ impl<D: Disk> Execution<D> {
         }
         for partition in due {
             let name = CommitRecord::name(partition);
-            self.prepare_register(core, self.key(&name, partition), purpose_of(partition));
+            let key = self.key(&name, partition);
+            if !self.try_own_record(core, &key) {
+                self.prepare_register(core, key, purpose_of(partition));
+            }
         }
+    }
+
+    /// Applies the waiting changes to this node's own copy of a record, unless the last round has tried that (rule TX34).
+    fn try_own_record(&mut self, core: &mut Core, key: &Key<'_>) -> bool {
+        let has_tried = std::mem::take(&mut self.transactions.records.of(key.partition).has_tried_own_copy);
+        if has_tried || !self.transactions.thresholds.uses_own_copies {
+            return false;
+        }
+        let Some(bytes) = self.read_if_free(core, key, majority_quorum(core)) else { return false };
+        let object = ReadObject::new(&bytes, core.now.unix_ms);
+        let is_usable = object.siblings().count() <= 1;
+        if is_usable {
+            self.transactions.records.of(key.partition).has_tried_own_copy = true;
+            self.write_record(core, key.partition, Basis::OwnCopy(object.latest()), &bytes);
+        }
+        self.replication.reuse_buffer(bytes);
+        is_usable
     }
 
     pub(super) fn on_record_answer(
@@ -205,7 +227,9 @@ impl<D: Disk> Execution<D> {
         effects: &Effects,
     ) {
         match answer {
-            Answer::Found { object, .. } => self.write_record(core, partition, token, effects.bytes(object)),
+            Answer::Found { object, .. } => {
+                self.write_record(core, partition, Basis::Prepared(token), effects.bytes(object))
+            }
             Answer::Written { .. } | Answer::WrittenBeside { .. } => {
                 self.transactions.on_record_chosen(core, partition)
             }
@@ -213,7 +237,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    fn write_record(&mut self, core: &mut Core, partition: u16, prepare: ClientToken, object: &[u8]) {
+    fn write_record(&mut self, core: &mut Core, partition: u16, basis: Basis, object: &[u8]) {
         let name = CommitRecord::name(partition);
         let key = self.key(&name, partition);
         let horizon = self.engine().eviction_horizon(partition).max(core.cluster.view.dead);
@@ -222,7 +246,9 @@ impl<D: Disk> Execution<D> {
         let stored = object.shown().and_then(|shown| shown.value).map(CommitRecord::decode);
         if stored == Some(None) {
             // A newer version has written it.
-            self.release_register(core, prepare, key);
+            if let Basis::Prepared(prepare) = basis {
+                self.release_register(core, prepare, key);
+            }
             return self.transactions.on_record_failed(core, partition, Failure::NotCoordinating);
         }
         let mut record = decision::open(stored.flatten(), horizon);
@@ -238,11 +264,14 @@ impl<D: Disk> Execution<D> {
         let is_listed = |(_, it): &(_, Sequel)| {
             matches!(it, Sequel::Send(Message::Resolved { outcome: Some(Outcome::Decided(_)), .. }))
         };
-        if mutated(Mutation::OutcomeFromQuorumRead) && register.written.iter().all(is_listed) {
+        if mutated(Mutation::OutcomeFromQuorumRead)
+            && register.written.iter().all(is_listed)
+            && let Basis::Prepared(prepare) = basis
+        {
             self.release_register(core, prepare, key);
             return self.transactions.on_record_chosen(core, partition);
         }
-        self.accept_register(core, prepare, key, Write::value(&record.encode(), 0), &context, purpose_of(partition));
+        self.accept_register(core, basis, key, Write::value(&record.encode(), 0), &context, purpose_of(partition));
     }
 }
 
@@ -251,6 +280,7 @@ impl Transactions {
         let records = &mut self.records;
         records.is_due = true;
         records.of(partition).has_round = false;
+        records.of(partition).has_tried_own_copy = false;
         for (request, sequel) in std::mem::take(&mut records.of(partition).written) {
             core.counts.add(Metric::TransactionRecoveries, matches!(request.change, RecordChange::Resolve).into());
             match sequel {
@@ -270,9 +300,12 @@ impl Transactions {
     }
 
     fn on_record_failed(&mut self, core: &mut Core, partition: u16, failure: Failure) {
+        self.records.is_due = true;
         let register = self.records.of(partition);
         register.has_round = false;
-        register.retry_us = core.now_us() + core.next_random() % RETRY_US;
+        if !register.has_tried_own_copy {
+            register.retry_us = core.now_us() + core.next_random() % RETRY_US;
+        }
         for (mut request, _) in register.written.drain(..) {
             request.is_repeated |= failure == Failure::InDoubt;
             register.waiting.push(request);

@@ -11,6 +11,7 @@
 mod attempt;
 mod long_pass;
 mod two_phase;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use std::sync::Arc;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::Contention;
 use annulus_engine::{Disk, Key};
+use annulus_object::KeyMap;
 
 use super::batch_memory::{BatchMemory, Shortage, allowance};
-use super::locks::{Grant, LockRequest};
+use super::locks::{Grant, LockRequest, LockTerms};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::{TransactionEvent, Transactions, refusal};
@@ -43,7 +45,7 @@ use attempt::Attempt;
 pub(in crate::shard) use attempt::Thresholds;
 pub(in crate::shard::execution) use long_pass::LongPass;
 use long_pass::PassThread;
-use two_phase::Votes;
+use votes::Votes;
 
 /// After so many passes the transactions that have ended commit without the others.
 const PASSES_MAX: u32 = 4;
@@ -76,7 +78,7 @@ enum Phase {
     Paused(PassThread),
     /// It holds no lock, and awaits the answer to a script's lookup.
     LookingUp,
-    Voting(Votes),
+    Voting(Box<Votes>),
     /// A standalone node writes the changes.
     Committing,
 }
@@ -142,7 +144,10 @@ impl TransactionBatch {
     fn begin_attempt(&mut self, core: &Core, hash_key: [u8; 16], thresholds: Thresholds) {
         let declared: usize = self.members.iter().map(|member| member.keys.len()).sum();
         let attempt = Attempt::new(thresholds, declared.max(self.attempt.keys.len()), core.now_us());
-        let used = std::mem::replace(&mut self.attempt, attempt).keys;
+        let Attempt { keys: used, own_copies_except, .. } = std::mem::replace(&mut self.attempt, attempt);
+        if thresholds.uses_own_copies && self.aborts == 0 {
+            self.attempt.own_copies_except = own_copies_except;
+        }
         if !used.is_empty() || self.memory.shortage().is_some() {
             self.memory = BatchMemory::new(core, self.members.len(), self.memory.close());
         }
@@ -231,10 +236,15 @@ impl Batches {
         } else {
             members.iter().map(|member| member.transaction.asker.client).collect()
         };
+        let mut attempt = Attempt::default();
+        // The rollback after a stale copy would fail a WATCH.
+        if members.iter().all(|member| member.transaction.watched.is_empty()) {
+            attempt.own_copies_except = Some(KeyMap::default());
+        }
         let batch = TransactionBatch {
             number: 0,
             phase: Phase::Waiting(0),
-            attempt: Attempt::default(),
+            attempt,
             clients: clients.into_iter().collect(),
             memory: BatchMemory::new(core, members.len(), None),
             members,
@@ -279,6 +289,7 @@ impl Batches {
         let batch = self.locking(number).expect("a batch awaits its trees");
         let key = batch.attempt.keys[&hash].clone();
         batch.attempt.fetches -= 1;
+        batch.attempt.has_failed_fetch |= refusal.is_some();
         batch.workspace().put_tree(key.borrow().bytes, tree, refusal);
     }
 
@@ -330,6 +341,9 @@ impl<D: Disk> Execution<D> {
         if batch.attempt.fetches > 0 {
             return self.transactions.batches.keep(batch);
         }
+        if batch.attempt.has_failed_fetch && batch.attempt.granted.has_own_copy() {
+            return self.transactions.restart_with_leases(core, batch);
+        }
         let has_ended = batch.workspace().ended() > 0;
         while let Some(hash) = batch.attempt.locks.next_to_yield() {
             if has_ended {
@@ -372,7 +386,7 @@ impl<D: Disk> Execution<D> {
     fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
         let own = BatchRef { core: core.number, number: batch.number };
         let options = batch.members[0].transaction.asker;
-        let mut lender = self.lender(core, own);
+        let mut lender = self.lender(core);
         let mut requests = Vec::new();
         while batch.attempt.has_room(&batch.memory)
             && let Some(hash) = batch.attempt.locks.next_request()
@@ -386,7 +400,8 @@ impl<D: Disk> Execution<D> {
                 batch.supply(key.borrow().bytes, Err(refusal));
                 continue;
             }
-            match lender.try_lock(&key.borrow(), &batch.memory) {
+            let terms = LockTerms { batch: own, options, clients: &batch.clients, memory: &batch.memory };
+            match lender.try_lock(terms, &key.borrow(), batch.attempt.kind_of(hash)) {
                 Some(grant) => {
                     let locked = batch.attempt.accept(hash, grant, &batch.memory);
                     batch.supply(key.borrow().bytes, Ok(locked));
@@ -399,8 +414,8 @@ impl<D: Disk> Execution<D> {
             let clients = Arc::clone(&batch.clients);
             let fails_fast = batch.attempt.fails_fast;
             let memory = batch.memory.clone();
-            let is_optimistic = batch.attempt.optimistic.contains_key(&key.hash);
-            let request = LockRequest { batch: own, key, options, clients, fails_fast, is_optimistic, memory };
+            let kind = batch.attempt.kind_of(key.hash);
+            let request = LockRequest { batch: own, key, options, clients, fails_fast, kind, memory };
             self.transactions.mailbox.send(to, Message::Lock(request));
         }
     }
@@ -419,13 +434,20 @@ impl<D: Disk> Execution<D> {
             let pass = LongPass::new(core, batch.number, workspace, now_ms, attempt.pauses);
             return self.queue_pass(core, batch, pass);
         }
-        let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
+        let mut lender = self.lender(core);
+        let terms = LockTerms {
+            batch: BatchRef { core: core.number, number: batch.number },
+            options: batch.members[0].transaction.asker,
+            clients: &batch.clients,
+            memory: &batch.memory,
+        };
+        let may_lock = core.cluster.is_standalone() || attempt.own_copies_except.is_some();
         let lock = &mut |name: &[u8]| {
-            let key = lender.locate(name)?;
-            if !attempt.has_room(&batch.memory) {
+            if !may_lock || !attempt.has_room(&batch.memory) {
                 return None;
             }
-            let grant = lender.try_lock(&key, &batch.memory)?;
+            let key = lender.locate(name);
+            let grant = lender.try_lock(terms, &key, attempt.kind_of(key.hash))?;
             attempt.add(&key);
             Some(attempt.accept(key.hash, grant, &batch.memory))
         };
@@ -448,6 +470,11 @@ impl<D: Disk> Execution<D> {
             let event = TransactionEvent::LookUp { token: batch.number, lookup };
             self.transactions.mailbox.send_to_self(Message::Event(event));
             return self.transactions.batches.keep(batch);
+        }
+        // Without leases, any write of another node would repeat a long pass.
+        if needs.thread && batch.attempt.granted.has_own_copy() {
+            batch.is_long = true;
+            return self.transactions.restart_with_leases(core, batch);
         }
         if !has_ended && !core.cluster.is_standalone() && batch.attempt.outgrows_leases(needs.keys.len()) {
             for name in &needs.keys {
@@ -501,6 +528,10 @@ impl<D: Disk> Execution<D> {
         let change_bytes = batch.workspace().change_bytes();
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
+        if batch.attempt.lease_misused_keys(core, &results) {
+            self.transactions.discard_results(core, results);
+            return self.transactions.batches.restart(batch, 0);
+        }
         if !batch.memory.try_add_results(endings.iter().map(reply_bytes).sum(), change_bytes) {
             self.transactions.discard_results(core, results);
             return self.on_shortage(core, batch);
@@ -597,6 +628,13 @@ impl Transactions {
         };
         self.scheduler.put_back(batch.members.split_off(1));
         self.end_batch(core, *batch, Some(&Ending::Refused(refusal)));
+    }
+
+    /// Begins again, without own copies.
+    fn restart_with_leases(&mut self, core: &Core, mut batch: Box<TransactionBatch>) {
+        batch.attempt.own_copies_except = None;
+        self.unlock_all(core, &mut batch, Phase::Committing);
+        self.batches.restart(batch, 0);
     }
 
     fn unlock_all(&mut self, core: &Core, batch: &mut TransactionBatch, next: Phase) {

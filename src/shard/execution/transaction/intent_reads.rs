@@ -93,6 +93,17 @@ impl Transactions {
         asks
     }
 
+    /// This node's copy of a key with the image in the place of its intent, if it has one whose outcome this core knows.
+    #[inline]
+    pub(in crate::shard::execution) fn resolve_decided(&self, object: &[u8]) -> Option<(Vec<u8>, Outcome)> {
+        if !Intent::is_in(object) || !self.thresholds.uses_own_copies {
+            return None;
+        }
+        let (dot, intent) = Intent::find(object)?;
+        let outcome @ Outcome::Decided(image) = self.outcomes.get(intent.batch())? else { return None };
+        Some((intent.resolve(object, dot, image), outcome))
+    }
+
     pub(in crate::shard::execution) fn is_inquiring(&self, id: BatchId) -> bool {
         self.reads.waiting.contains_key(&id)
     }

@@ -1,12 +1,14 @@
 //! The participant's side of a lock (rule TX1). A lock is a task in its key's queue. It loads the key like any batch, lends
-//! a copy to the coordinator, and keeps the queue waiting. In a cluster it is a prepared CASPaxos round, unless it is
-//! `optimistic`.
+//! a copy to the coordinator, and keeps the queue waiting. In a cluster, its [`LockKind`] says how it deals with other nodes.
 //!
 //! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
 
 mod granted_keys;
 mod intents;
+mod lender;
 mod optimistic;
+mod own_copy;
+mod validation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,37 +16,38 @@ use std::sync::Arc;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::paxos::Contention;
 use annulus_engine::{Disk, Key};
-use annulus_object::keyspace::{Conflicts, Keyspaces, Policy};
+use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::tree::TreeId;
 use annulus_object::{Clock, Dot, Fullness, KeyMap};
 use smallvec::SmallVec;
 
 use super::message::{BatchRef, Message};
 use super::{BatchMemory, CleanupWaiter, Transactions, refusal, refusal_of};
-use crate::commands::call::{self, NotLoaded, Stop};
+use crate::commands::call::Stop;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Source, string_of};
-use crate::commands::paged::{OpenTree, Paging};
+use crate::commands::paged::OpenTree;
 use crate::commands::read_object::ReadObject;
 use crate::commands::transaction::{LockedKey, Refusal, RefusalKind};
-use crate::node::core_map::CoreMap;
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::batch::Missing;
 use crate::shard::execution::deferred::has_versions;
-use crate::shard::execution::engine_key::EngineKey;
-use crate::shard::execution::owned_key::{OwnedKey, locate};
+use crate::shard::execution::own_writes::OwnWrites;
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::task::{CommitMode, Task, TaskKind};
+use crate::shard::execution::task::{Task, TaskKind};
 use crate::shard::execution::task_queues::{BatchState, TaskQueues};
 use crate::shard::execution::tracking::ReadVersion;
-use crate::shard::execution::trees::{FetchAccount, TreeSource, paging};
+use crate::shard::execution::trees::{FetchAccount, TreeSource};
 use crate::shard::execution::{Answers, Execution, Fetched};
 pub(super) use granted_keys::GrantedKeys;
 use intents::Voting;
+pub(super) use lender::LockTerms;
+use own_copy::AllowedUses;
 
 /// The interval between the renewals of an awaited lock.
 const RENEWAL_US: u64 = 100_000;
@@ -54,6 +57,17 @@ const INTERVALS_MAX: u64 = 40;
 /// The table of locks keeps room for so many after a large transaction.
 const KEPT_CAPACITY: usize = 1024;
 
+/// How a lock of a cluster keeps other nodes from changing its key unnoticed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockKind {
+    /// It is a prepared CASPaxos round, for whose lease they wait.
+    Leased,
+    /// It has given up that lease after its read: see `optimistic`.
+    Optimistic,
+    /// It has read only this node's copy: see `own_copy`.
+    OwnCopy,
+}
+
 pub(super) struct LockRequest {
     pub(super) batch: BatchRef,
     pub(super) key: OwnedKey,
@@ -61,8 +75,8 @@ pub(super) struct LockRequest {
     /// The read has to show the last writes of these clients.
     pub(super) clients: Arc<[u64]>,
     pub(super) fails_fast: bool,
-    /// The lock needs no lease, if the key allows that.
-    pub(super) is_optimistic: bool,
+    /// The lock is leased if its key does not allow this kind.
+    pub(super) kind: LockKind,
     pub(super) memory: BatchMemory,
 }
 
@@ -74,10 +88,12 @@ pub(super) struct Grant {
     read_ms: u64,
     highest: Clock,
     is_local: bool,
-    /// See [`EngineKey::versioned_original`].
+    /// The DYN.PUT that has written the value, on a standalone node.
     original: Option<Dot>,
     /// For client tracking, while the node has any.
     version: Option<Box<ReadVersion>>,
+    kind: LockKind,
+    uses: AllowedUses,
 }
 
 impl Grant {
@@ -113,32 +129,66 @@ impl Grant {
         key.source.tree = source.take_tree();
         let highest = object.map_or(source.key.engine.clock(), |object| object.highest());
         let expires_at_ms = (expires_at_ms != 0).then_some(expires_at_ms);
-        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none(), original, version: None })
+        Ok(Self {
+            key,
+            bytes,
+            expires_at_ms,
+            read_ms,
+            highest,
+            is_local: object.is_none(),
+            original,
+            version: None,
+            kind: LockKind::Leased,
+            uses: AllowedUses::ALL,
+        })
     }
 }
 
-/// A participant's answer to the request to prepare its key.
+/// A participant's answer to the request to prepare or to validate its key.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Vote {
     pub(super) failure: Option<Failure>,
-    /// An acceptor has a plain version that the batch has not read.
+    /// A replica has a plain version that the batch has not read.
     pub(super) has_unread: bool,
-    /// The key may have an intent, so the participant awaits the decision.
-    pub(super) has_intent: bool,
+    /// The key has no value, so one that has come and gone is noticed only while its tombstone lasts.
+    pub(super) rests_on_absence: bool,
+    pub(super) held: Held,
+}
+
+impl Vote {
+    fn veto(failure: Failure) -> Self {
+        Self { failure: Some(failure), ..Self::default() }
+    }
+}
+
+/// The state of a lock after its vote.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Held {
+    #[default]
+    NoLonger,
+    /// Its key is as the batch has read it.
+    Unwritten,
+    /// Its key has a new version with the same value.
+    Rewritten,
+    /// Its key may have an intent, so the participant awaits the decision.
+    WithIntent,
 }
 
 /// A granted lock, as the participant sees it.
 struct HeldLock {
     batch: BatchRef,
     round: Round,
-    /// The result of the prepare, without an intent.
+    kind: LockKind,
+    /// What it has read, without an intent.
     object: Vec<u8>,
     reach: Reach,
     read_ms: u64,
     voting: Option<Voting>,
+    /// The dot of its intent or rewrite, once that is chosen.
+    written: Option<Dot>,
+    /// It has reported a version that the batch has not read.
+    has_unread: bool,
     is_awaited: bool,
-    /// Its round has given up its lease after the read.
-    is_optimistic: bool,
     /// A log write has failed since the key was copied.
     is_stale: bool,
     lent_tree: Option<TreeId>,
@@ -153,6 +203,7 @@ impl HeldLock {
             lent_tree: grant.key.source.tree.as_ref().map(|open| open.tree.id()),
             original: grant.original,
             version: grant.version.clone(),
+            kind: grant.kind,
             ..Self::of_round(batch, round, grant.read_ms)
         })
     }
@@ -165,8 +216,10 @@ impl HeldLock {
             reach: Reach::Owners,
             read_ms,
             voting: None,
+            kind: LockKind::Leased,
+            written: None,
+            has_unread: false,
             is_awaited: false,
-            is_optimistic: false,
             is_stale: false,
             lent_tree: None,
             original: None,
@@ -179,7 +232,7 @@ impl HeldLock {
 #[derive(Clone, Copy)]
 struct Requester {
     batch: BatchRef,
-    is_optimistic: bool,
+    kind: LockKind,
 }
 
 #[derive(Default)]
@@ -209,6 +262,12 @@ impl Locks {
     /// Whether a batch holds or awaits a key.
     pub(super) fn has(&self, hash: u128) -> bool {
         self.keys.contains_key(&hash)
+    }
+
+    /// The kind of lock that a batch has asked for.
+    fn requested(&self, hash: u128, batch: BatchRef) -> LockKind {
+        let mut requesters = self.keys[&hash].batches.iter();
+        requesters.find(|requester| requester.batch == batch).expect("the lock was requested").kind
     }
 
     /// Takes a held lock, until [`Locks::keep`] or [`Execution::end_lock`].
@@ -318,76 +377,22 @@ impl Transactions {
     }
 }
 
-/// Locks the free keys of a standalone coordinator's own core at once, also in the middle of a script.
-pub(super) struct Lender<'a, D: Disk> {
-    execution: &'a mut Execution<D>,
-    batch: BatchRef,
-    /// `None` in a cluster.
-    keyspaces: Option<Arc<Keyspaces>>,
-    map: CoreMap,
-    paging: Paging,
-    has_tracking_clients: bool,
-    now_ms: u64,
-}
-
-impl<D: Disk> Lender<'_, D> {
-    pub(super) fn locate<'n>(&self, name: &'n [u8]) -> Option<Key<'n>> {
-        self.keyspaces.is_some().then(|| locate(name, self.map.partitions(), &self.execution.engine().hash_key()))
-    }
-
-    pub(super) fn try_lock(&mut self, key: &Key<'_>, memory: &BatchMemory) -> Option<Grant> {
-        let Execution { store, trees, tasks, observers, transactions, operations, .. } = &mut *self.execution;
-        let policy = self.keyspaces.as_ref()?.policy(key.bytes);
-        if self.map.core_of(key.partition) != self.batch.core
-            || tasks.state(key.hash).is_some()
-            || operations.is_writing(key.hash)
-        {
-            return None;
-        }
-        let record = store.engine().describe(key, self.now_ms);
-        if record.is_some_and(|record| !memory.try_add_record(key.hash, record.record_bytes)) {
-            return None;
-        }
-        let fullness = store.engine().fullness();
-        let mut source = TreeSource::new(EngineKey::new(store.engine_mut(), key, self.now_ms), trees, self.paging);
-        source.generation = observers.watches.generation(key.hash);
-        let version = observers.tracking.on_locked(&mut source, self.has_tracking_clients);
-        let grant = Grant { version, ..Grant::of(&mut source, policy, fullness, self.now_ms).ok()? };
-        let task = Task::internal(
-            Target { key: *key, options: ClientOptions::internal(), policy },
-            TaskKind::Lock(self.batch),
-        );
-        let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
-        tasks.begin(key.hash, BatchState::Locked);
-        let requester = Requester { batch: self.batch, is_optimistic: false };
-        transactions.locks.keys.insert(key.hash, KeyLocks { batches: [requester].into(), held: Some(held) });
-        Some(grant)
-    }
+/// The options of a lock, whose read has to show the last write of any of these clients.
+fn options_of_last_writer(
+    own_writes: &OwnWrites,
+    options: ClientOptions,
+    clients: &[u64],
+    hash: u128,
+) -> ClientOptions {
+    let writes = clients.iter().filter_map(|client| Some((own_writes.last(*client, hash)?.dot, *client)));
+    ClientOptions { client: writes.max().map_or(options.client, |(_, client)| client), ..options }
 }
 
 impl<D: Disk> Execution<D> {
-    pub(super) fn lender(&mut self, core: &Core, batch: BatchRef) -> Lender<'_, D> {
-        let keyspaces = core.cluster.is_standalone().then(|| Arc::clone(&core.cluster.keyspaces));
-        Lender {
-            execution: self,
-            batch,
-            keyspaces,
-            map: core.map.clone(),
-            paging: paging(core),
-            has_tracking_clients: core.node.tracking.clients.get() > 0,
-            now_ms: core.now.unix_ms,
-        }
-    }
-
     pub(super) fn on_lock(&mut self, core: &Core, request: &LockRequest) {
         let batch = request.batch;
         let key = request.key.borrow();
-        let writes =
-            request.clients.iter().filter_map(|client| Some((self.own_writes.last(*client, key.hash)?.dot, *client)));
-        let options = ClientOptions {
-            client: writes.max().map_or(request.options.client, |(_, client)| client),
-            ..request.options
-        };
+        let options = options_of_last_writer(&self.own_writes, request.options, &request.clients, key.hash);
         let target = Target { key, options, policy: core.cluster.keyspaces.policy(key.bytes) };
         if request.fails_fast && !core.cluster.is_standalone() && !has_majority(core, target) {
             return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::NoReplicas));
@@ -398,7 +403,7 @@ impl<D: Disk> Execution<D> {
         }
         self.tasks.push(Task::internal(target, TaskKind::Lock(batch)));
         let batches = &mut self.transactions.locks.keys.entry(key.hash).or_default().batches;
-        batches.push(Requester { batch, is_optimistic: request.is_optimistic });
+        batches.push(Requester { batch, kind: request.kind });
         if batches.len() > 1 || self.tasks.of(key.hash).contention == Some(Contention::Blocked) {
             self.transactions.report(batch, key.hash, Contention::Blocked);
             self.transactions.report_awaited(key.hash);
@@ -420,7 +425,11 @@ impl<D: Disk> Execution<D> {
             return self.on_relocked(core, round, relock, prepared.expect("only a cluster has optimistic locks"));
         }
         let object = prepared.map(|(object, _)| object);
-        let grant = match self.copy_key(core, &round, object, fetched) {
+        let fullness = match round.prepare {
+            Some(prepare) => self.replication.fullness_of_round(prepare, hash),
+            None => self.engine().fullness(),
+        };
+        let mut grant = match self.lender(core).copy_key(&round.tasks[0], object, fetched, fullness) {
             Ok(Ok(grant)) => grant,
             Ok(Err(refusal)) => {
                 self.release(core, &round);
@@ -429,77 +438,36 @@ impl<D: Disk> Execution<D> {
             }
             Err(missing) => return self.postpone_lock(core, answers, round, missing),
         };
-        let key = OwnedKey::of(&round.target().key);
         let mut held = HeldLock::new(batch, round, &grant);
         if let Some((object, reach)) = prepared {
             held.object = object.encoded().to_vec();
             held.reach = reach;
             held.renewed_us = core.now_us();
-            if self.transactions.locks.may_be_optimistic(core, &held, &grant, &object) {
+            let is_optimistic = self.transactions.locks.requested(hash, batch) == LockKind::Optimistic;
+            if is_optimistic && optimistic::is_possible(core, &grant, &object) {
                 self.release(core, &held.round);
                 held.round.prepare = None;
-                held.is_optimistic = true;
+                held.kind = LockKind::Optimistic;
+                grant.kind = LockKind::Optimistic;
             } else {
                 self.transactions.locks.leased.insert(hash, ());
             }
         }
+        self.hand_out(held, grant);
+    }
+
+    /// Keeps a lock that has had its turn, and sends its grant to the coordinator.
+    fn hand_out(&mut self, held: Box<HeldLock>, grant: Grant) {
+        let hash = held.round.hash;
+        let BatchRef { core, number } = held.batch;
+        let key = OwnedKey::of(&held.round.target().key);
         let queue = self.tasks.of(hash);
         let transactions = &mut self.transactions;
         queue.enter(BatchState::Locked);
         transactions.locks.keep(held);
-        transactions
-            .mailbox
-            .send(batch.core, Message::Locked { number: batch.number, key, grant: Ok(Box::new(grant)) });
+        transactions.mailbox.send(core, Message::Locked { number, key, grant: Ok(Box::new(grant)) });
         if queue.contention == Some(Contention::Awaited) || transactions.locks.keys[&hash].batches.len() > 1 {
             transactions.report_awaited(hash);
-        }
-    }
-
-    fn copy_key(
-        &mut self,
-        core: &Core,
-        round: &Round,
-        object: Option<ReadObject<'_>>,
-        fetched: Option<&Fetched>,
-    ) -> Result<Result<Grant, Refusal>, Missing> {
-        if object.is_some_and(|object| object.needs_fold()) {
-            return Err(Missing::Fold);
-        }
-        let Target { key, policy, .. } = round.target();
-        let stops = round.tasks[0].stops;
-        let now_ms = core.now.unix_ms;
-        let fullness = match round.prepare {
-            Some(prepare) => self.replication.fullness_of_round(prepare, key.hash),
-            None => self.engine().fullness(),
-        };
-        let stored = EngineKey::new(self.store.engine_mut(), &key, now_ms).with_fetched(fetched);
-        let mut source = TreeSource::new(stored, &mut self.trees, paging(core));
-        source.object = object;
-        source.generation = self.observers.watches.generation(key.hash);
-        source.follow(stops);
-        let version = self.observers.tracking.on_locked(&mut source, core.node.tracking.clients.get() > 0);
-        match Grant::of(&mut source, policy, fullness, now_ms) {
-            Ok(mut grant) => {
-                // An intent has the redo log twice.
-                let log_bytes_max = (source.key.engine.value_bytes_max() / 4).max(source.paging.checkpoint_bytes());
-                let may_wait = object.is_some() && stops.may_shorten_log();
-                if let Some(mut tree) =
-                    grant.key.source.tree.take_if(|open| may_wait && open.tree.log_bytes() > log_bytes_max)
-                {
-                    tree.obstacle.is_log_full = true;
-                    return Err(Missing::Tree(tree, None));
-                }
-                let value_dot =
-                    |object: ReadObject<'_>| Some(Dot::of_change(object.visible()?.made_by().clock, now_ms));
-                grant.key.source.new_id = object.map(|object| source.new_id(core, value_dot(object)));
-                Ok(Ok(Grant { version, ..grant }))
-            }
-            Err(stop) => {
-                let mut reply = Vec::new();
-                let missing = |NotLoaded| source.key.plan.take().map_or(Missing::Fold, Missing::Record);
-                call::stopped(stop, &mut reply, 0).map_err(missing)?;
-                Ok(Err(Refusal { kind: RefusalKind::Other, reply }))
-            }
         }
     }
 

@@ -43,8 +43,10 @@ pub(super) enum Message {
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
     Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },
     Local(LocalMessage),
-    /// A batch without changes has no id. It `is_optimistic` if any of its locks is.
-    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult>, is_optimistic: bool },
+    /// A batch without changes has no id.
+    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult> },
+    /// A validation that `is_final` ends the lock of a key without an intent.
+    Validate { hash: u128, is_final: bool },
     Voted { number: u64, hash: u128, vote: Vote },
     /// The result of the batch's round on its commit record; `None` if no write was sent.
     Decided { number: u64, decision: Option<Decision> },

@@ -22,7 +22,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::protocol_requests::majority_quorum;
+use crate::shard::execution::protocol_requests::{Basis, majority_quorum};
 use crate::shard::execution::receipts::history_clock;
 use crate::shard::jobs::Sender;
 
@@ -496,12 +496,13 @@ impl<D: Disk> Execution<D> {
         };
         // The write gets a dot above its root's. A tombstone that covers more than it has read stays until the GC
         // horizon passes it, and keeps late checkpoints away.
-        let lasts = write.value.is_none().then(|| history_clock(self.engine(), core, key.partition, &object).next());
+        let lasts =
+            write.value.is_none().then(|| history_clock(self.engine(), &core.cluster, key.partition, &object).next());
         let above = root.clock.max(lasts.unwrap_or(Clock::ZERO));
         if above > object.highest() {
             context.insert(Dot::new(above, Actor::CLAIMS));
         }
-        let token = self.accept_register(core, prepare, key, write, &context, Purpose::Record(None));
+        let token = self.accept_register(core, Basis::Prepared(prepare), key, write, &context, Purpose::Record(None));
         drop(value);
         self.operations.keep_record(token, operation);
     }

@@ -14,7 +14,7 @@ use crate::commands::detached::UNREADABLE;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, SiblingValues, Source, Value};
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::commands::read_object::ReadObject;
-use crate::shard::core::Core;
+use crate::shard::core::{Core, Surroundings};
 use crate::shard::execution::engine_key::{EngineKey, Unwritten};
 use crate::shard::execution::receipts::history_clock;
 use crate::shard::execution::stops::Stops;
@@ -109,7 +109,9 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             NewValue::Tree(_) => assert!(self.is_current, "a command has edited the tree"),
             NewValue::Collection(packed) if packed.len() > self.paging.packed_bytes_max() => {
                 self.trees.has_written_much = true;
-                self.open = Some(self.pagination()?.paginate(change, || self.new_id(core, value_dot))?);
+                self.open = Some(
+                    self.pagination()?.paginate(change, || self.new_id(&core.cluster, core.now.unix_ms, value_dot))?,
+                );
                 self.is_current = true;
             }
             _ => return None,
@@ -123,17 +125,23 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     }
 
     /// The id of a new tree, and the seed of its versions. The tree is as old as `value_dot`, or is born now.
-    pub(in crate::shard::execution) fn new_id(&mut self, core: &Core, value_dot: Option<Dot>) -> (TreeId, u64) {
-        let birth = value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock);
+    pub(in crate::shard::execution) fn new_id(
+        &mut self,
+        cluster: &Surroundings,
+        now_ms: u64,
+        value_dot: Option<Dot>,
+    ) -> (TreeId, u64) {
+        let birth = value_dot.map_or_else(|| self.new_birth(cluster, now_ms), |dot| dot.clock);
         (TreeId::new(birth, self.trees.cache.next_random()), self.trees.cache.next_random())
     }
 
     /// A clock that no FLUSHALL and no eviction has passed.
-    fn new_birth(&self, core: &Core) -> Clock {
+    fn new_birth(&self, cluster: &Surroundings, now_ms: u64) -> Clock {
         let engine = &*self.key.engine;
-        let past =
-            self.object.map_or(engine.clock(), |object| history_clock(engine, core, self.key.key.partition, &object));
-        past.next().max(Clock::from_unix_ms(core.now.unix_ms, 0))
+        let past = self
+            .object
+            .map_or(engine.clock(), |object| history_clock(engine, cluster, self.key.key.partition, &object));
+        past.next().max(Clock::from_unix_ms(now_ms, 0))
     }
 
     /// Follows the commits of other nodes, if this replica has their segments in memory.

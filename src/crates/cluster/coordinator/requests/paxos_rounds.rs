@@ -41,6 +41,7 @@ impl Requests {
         if command.origin.is_forward() {
             // The sending core runs one round per key at a time, so it has abandoned its previous one.
             self.on_release(context, command.origin, hash);
+            conditional::note_contention(context, hash);
         }
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");

@@ -2,14 +2,14 @@
 //!
 //! Invariant: the choice only keeps proposers from preempting each other. Any acceptor may safely propose.
 
-use annulus_object::Clock;
+use annulus_object::{Actor, Clock, Dot, ObjectView};
 
 use super::{Phase, Proposer, deadline_ms};
 use crate::base::ids::{Fingerprint, NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::read_resolver::Nodes;
-use crate::data_plane::effect::Failure;
+use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
@@ -101,6 +101,13 @@ impl Proposer {
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
+    /// Remembers that a version is committed, so that this node's next transaction can read it from its own copy.
+    fn learn_commit(&self, context: &mut EventContext<'_>, version: Dot) {
+        if version.actor == Actor::CLAIMS {
+            context.common.acceptor.note_committed(self.hash, version.clock);
+        }
+    }
+
     /// Handles the reply of the acceptor that the round was forwarded to.
     pub(crate) fn on_outcome(
         &mut self,
@@ -132,6 +139,11 @@ impl Proposer {
         let reply_to = (self.origin, self.partition);
         match (self.phase, *outcome) {
             (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
+                if reach == Reach::Owners
+                    && let Some(only) = ObjectView::check(object).ok().and_then(ObjectView::only_sibling)
+                {
+                    self.learn_commit(context, only.dot);
+                }
                 context.answer_found(reply_to, object, reach);
                 self.hold(context, object.len());
             }
@@ -153,10 +165,12 @@ impl Proposer {
             }
             (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context: seen }) => {
                 self.phase = Phase::Done;
+                self.learn_commit(context, dot);
                 context.answer_written(reply_to, dot, is_alone, seen);
             }
             (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context: seen, newest }) => {
                 self.phase = Phase::Done;
+                self.learn_commit(context, dot);
                 context.answer_written_beside(reply_to, dot, seen, newest);
             }
             (Phase::Validating, ForwardOutcome::Found { reach, .. }) => {

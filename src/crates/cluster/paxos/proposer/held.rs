@@ -192,6 +192,7 @@ impl Proposer {
         self.wake_us = self.deadline_us;
         self.waiting.clear();
         self.waiting.push(acceptor);
+        context.common.acceptor.note_forwarded(self.hash);
         let mut seen = Vec::new();
         command.write.context.expect("a client writes what it has read").encode(&mut seen);
         let put = Message::ForwardPut(ForwardPut {

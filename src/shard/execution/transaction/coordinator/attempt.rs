@@ -6,11 +6,12 @@ use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::Key;
 use annulus_object::KeyMap;
 
-use crate::commands::transaction::{Allowance, Ending, LockedKey, Refusal};
+use crate::commands::transaction::{Allowance, Ending, KeyResult, LockedKey, Refusal};
 use crate::limits;
-use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::core::Core;
+use crate::shard::execution::owned_key::{OwnedKey, key_of};
 use crate::shard::execution::transaction::batch_memory::BatchMemory;
-use crate::shard::execution::transaction::locks::{Grant, GrantedKeys};
+use crate::shard::execution::transaction::locks::{Grant, GrantedKeys, LockKind};
 
 /// A pass is short if the attempt has had over so many times as many keys as it has found.
 const SHORT_PASS_SHARE: usize = 4;
@@ -22,11 +23,13 @@ pub(in crate::shard) struct Thresholds {
     pub(in crate::shard) leased_keys: usize,
     /// After so many short passes, a pass waits for the keys that it finds (rule TX31).
     pub(in crate::shard) short_passes: u32,
+    /// Without this, every round of a transaction has a prepare phase (rule TX32).
+    pub(in crate::shard) uses_own_copies: bool,
 }
 
 impl Default for Thresholds {
     fn default() -> Self {
-        Self { leased_keys: limits::BATCH_KEYS_MAX, short_passes: 4 }
+        Self { leased_keys: limits::BATCH_KEYS_MAX, short_passes: 4, uses_own_copies: true }
     }
 }
 
@@ -38,7 +41,11 @@ pub(super) struct Attempt {
     /// It has begun with so many keys that only the declared ones have leases.
     is_large: bool,
     /// The keys whose locks need no lease.
-    pub(super) optimistic: KeyMap<()>,
+    optimistic: KeyMap<()>,
+    /// Its locks may read this node's own copies, except those of these keys.
+    pub(super) own_copies_except: Option<KeyMap<()>>,
+    /// A page was not found, perhaps because an own copy is stale.
+    pub(super) has_failed_fetch: bool,
     /// The memory of the keys, without their values.
     key_bytes: usize,
     /// Its keys have found no room, so it locks no more.
@@ -99,6 +106,34 @@ impl Attempt {
             self.locks.want(key.hash);
         }
         is_new
+    }
+
+    /// The kind of lock that it asks for.
+    pub(super) fn kind_of(&self, hash: u128) -> LockKind {
+        if self.optimistic.contains_key(&hash) {
+            LockKind::Optimistic
+        } else if !self.is_large && self.own_copies_except.as_ref().is_some_and(|leased| !leased.contains_key(&hash)) {
+            LockKind::OwnCopy
+        } else {
+            LockKind::Leased
+        }
+    }
+
+    /// Finds the own copies that were used in a way which their locks do not allow, and returns whether there are any. The next
+    /// attempt leases those keys, or all keys if that happens twice (rule TX33).
+    pub(super) fn lease_misused_keys(&mut self, core: &Core, results: &[KeyResult]) -> bool {
+        if !self.granted.has_own_copy() {
+            return false;
+        }
+        let hashes = results.iter().map(|result| (key_of(core, &result.name).hash, result));
+        let misused: KeyMap<()> =
+            hashes.filter(|(hash, result)| !self.granted.allows(*hash, result)).map(|(hash, _)| (hash, ())).collect();
+        if misused.is_empty() {
+            return false;
+        }
+        let is_first = self.own_copies_except.as_ref().is_some_and(KeyMap::is_empty);
+        self.own_copies_except = is_first.then_some(misused);
+        true
     }
 
     pub(super) fn accept(&mut self, hash: u128, grant: Grant, memory: &BatchMemory) -> LockedKey {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use annulus_object::Clock;
+use annulus_object::{Clock, KeyMap};
 
-use super::{BatchMemory, Grant};
-use crate::commands::transaction::LockedKey;
+use super::{AllowedUses, BatchMemory, Grant, LockKind};
+use crate::commands::transaction::{KeyResult, LockedKey};
 use crate::shard::core::Core;
 
 /// The memory of a key includes a smaller value.
@@ -21,6 +21,9 @@ pub(in crate::shard::execution::transaction) struct GrantedKeys {
     copied_bytes: usize,
     has_local_lock: bool,
     has_paxos_lock: bool,
+    has_unleased_lock: bool,
+    /// The keys that were read from this node's own copy.
+    own_copies: KeyMap<AllowedUses>,
 }
 
 impl GrantedKeys {
@@ -40,7 +43,26 @@ impl GrantedKeys {
         }
         self.has_local_lock |= grant.is_local;
         self.has_paxos_lock |= !grant.is_local;
+        self.has_unleased_lock |= grant.kind != LockKind::Leased;
+        if grant.kind == LockKind::OwnCopy {
+            self.own_copies.insert(hash, grant.uses);
+        } else if self.has_own_copy() {
+            self.own_copies.remove(&hash);
+        }
         grant.key
+    }
+
+    pub(in crate::shard::execution::transaction) fn has_unleased_lock(&self) -> bool {
+        self.has_unleased_lock
+    }
+
+    pub(in crate::shard::execution::transaction) fn has_own_copy(&self) -> bool {
+        !self.own_copies.is_empty()
+    }
+
+    /// Whether a key's lock allows what the batch has done with it.
+    pub(in crate::shard::execution::transaction) fn allows(&self, hash: u128, result: &KeyResult) -> bool {
+        self.own_copies.get(&hash).is_none_or(|uses| uses.include(result))
     }
 
     /// The highest clock of the versions that were read.

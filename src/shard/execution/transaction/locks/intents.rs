@@ -1,21 +1,22 @@
-//! The participant's vote in a cluster: it writes an intent for a changed key, and validates one that was only read (rules
-//! TX2 to TX4).
+//! The participant's first vote in a cluster: it writes an intent for a changed key, and writes a key that was only read again
+//! if its state may not be chosen (rules TX2 to TX4).
 //!
 //! Invariant: a key with an intent stays locked on its core until the decision.
+
+use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
-use annulus_cluster::data_plane::event::{Event, Put};
+use annulus_cluster::data_plane::event::Put;
 use annulus_cluster::transaction::decision::{Decision, Outcome};
 use annulus_engine::{Disk, Engine};
+use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
 
-use super::{HeldLock, Vote};
-use crate::bugs;
+use super::{Held, HeldLock, LockKind, Vote};
 use crate::commands::consistency::ClientOptions;
-use crate::commands::draft::Change;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
@@ -26,7 +27,7 @@ use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::own_writes::{OwnWrite, Written};
 use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::paxos::{Round, write_for};
-use crate::shard::execution::protocol_requests::put_request;
+use crate::shard::execution::protocol_requests::{Basis, put_request};
 use crate::shard::execution::request::Target;
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::CommitMode;
@@ -40,7 +41,12 @@ pub(super) struct Voting {
     writers: Vec<u64>,
     /// See [`OwnWrite::absent_from_ms`].
     absent_from_ms: u64,
-    dot: Option<Dot>,
+}
+
+/// Whether a flush or an eviction has removed a value of a lock's object since it was read.
+pub(super) fn is_removed<D: Disk>(core: &Core, engine: &Engine<D>, round: &Round, object: &ReadObject<'_>) -> bool {
+    let eviction_horizon = engine.eviction_horizon(round.target().key.partition);
+    matches!(without_removed(object.encoded(), eviction_horizon, core.cluster.view.dead), Cow::Owned(current) if current != object.encoded())
 }
 
 /// Whether a value was flushed or evicted since its lock, or has expired and would come back.
@@ -52,13 +58,24 @@ fn has_vanished<D: Disk>(
     after: Option<Write<'_>>,
 ) -> bool {
     let Some(shown) = object.visible() else { return false };
-    let current = without_removed(
-        object.encoded(),
-        engine.eviction_horizon(round.target().key.partition),
-        core.cluster.view.dead,
-    );
     let lives_on = |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
-    *current != *object.encoded() || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
+    is_removed(core, engine, round, object) || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
+}
+
+/// Whether the delete of an object needs no write. Under last-writer-wins it always does (rule L3).
+pub(super) fn deletes_nothing(object: &ReadObject<'_>, policy: &Policy) -> bool {
+    object.siblings().all(|sibling| sibling.value.is_none()) && !object.has_value_to_delete() && !policy.is_lww()
+}
+
+impl HeldLock {
+    /// Whether the batch may rely on the object that the lock has read without writing it again (rule S18).
+    pub(super) fn is_chosen(&self, object: &ReadObject<'_>) -> bool {
+        // A prepare has spread a plain value to a majority.
+        let is_spread = self.kind != LockKind::OwnCopy && object.needs_no_rewrite();
+        (self.reach == Reach::Owners || object.latest().is_none() || is_spread)
+            && !matches!(self.round.intent, Some(Outcome::Unlisted(_)))
+            || mutated(Mutation::UnchosenReadNotRewritten)
+    }
 }
 
 impl<D: Disk> Execution<D> {
@@ -68,41 +85,61 @@ impl<D: Disk> Execution<D> {
         id: Option<BatchId>,
         hash: u128,
         result: KeyResult,
-        is_optimistic: bool,
     ) {
         let held = self.transactions.locks.take(hash);
-        if held.is_optimistic {
+        if held.kind == LockKind::Optimistic && held.may_write(&result) {
             self.relock(core, *held, id, result);
         } else {
-            self.vote_under_lease(core, held, id, result, is_optimistic);
+            self.prepare_key(core, held, id, result);
         }
     }
 
-    /// `is_optimistic` says whether any lock of the batch is.
-    pub(super) fn vote_under_lease(
+    /// Sends the write of a key that needs one. Any other key votes at once.
+    pub(super) fn prepare_key(
         &mut self,
         core: &mut Core,
         mut held: Box<HeldLock>,
         id: Option<BatchId>,
-        mut result: KeyResult,
-        is_optimistic: bool,
+        result: KeyResult,
     ) {
-        let hash = held.round.hash;
-        let HeldLock { round, object, reach, read_ms, voting, .. } = &mut *held;
-        let object = ReadObject::new(object, *read_ms);
-        let folded = Folded::of(&object, *read_ms);
-        let object = object.with(folded.as_ref());
+        let bytes = std::mem::take(&mut held.object);
+        let object = ReadObject::new(&bytes, held.read_ms);
+        let folded = Folded::of(&object, held.read_ms);
+        let vote = self.write_key(core, &mut held, object.with(folded.as_ref()), id, result);
+        held.object = bytes;
+        match vote {
+            Some(vote) => self.vote(core, held, vote, false),
+            None => self.transactions.locks.keep(held),
+        }
+    }
+
+    /// Returns the vote if it has sent nothing.
+    fn write_key(
+        &mut self,
+        core: &mut Core,
+        held: &mut HeldLock,
+        object: ReadObject<'_>,
+        id: Option<BatchId>,
+        mut result: KeyResult,
+    ) -> Option<Vote> {
         let writers = std::mem::take(&mut result.writers);
-        // Such a delete votes among the writes, so it needs an intent even if its key is absent (rule TX30).
-        let needs_intent = is_optimistic && result.change == Change::Delete && !bugs::ABSENT_DELETE_VOTES_EARLY.is_on();
+        let is_chosen = held.is_chosen(&object);
+        let HeldLock { round, kind, voting, .. } = held;
         let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
-        let after = write_for(round.target(), &object, &change, value_dot).or(needs_intent.then_some(Write::DELETE));
+        let after = write_for(round.target(), &object, &change, value_dot);
         if has_vanished(core, self.engine(), round, &object, after) {
-            return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
+            return Some(Vote::veto(Failure::Busy));
+        }
+        if after.is_none() && is_chosen {
+            if *kind == LockKind::Optimistic {
+                self.release(core, round);
+                round.prepare = None;
+            }
+            return Some(Vote::default());
         }
         // A rollback can write only one value, and a superseded write in doubt may take the others along (rule S22).
         if after.is_some() && object.awaits_merge() && !mutated(Mutation::IntentReplacesSiblings) {
-            return self.vote(core, held, Vote { failure: Some(Failure::TooManySiblings), ..Vote::default() });
+            return Some(Vote::veto(Failure::TooManySiblings));
         }
         let (before, sparing) = if after.is_none() && round.intent.is_some() {
             object.rewrite_of_image()
@@ -111,50 +148,38 @@ impl<D: Disk> Execution<D> {
         };
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context_after_prepare(core.cluster.has_promise_reports()));
-        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())
-            && !matches!(round.intent, Some(Outcome::Unlisted(_)));
-        match (after, id) {
-            (Some(after), Some(id)) => {
-                let mut intent =
-                    Intent::new(id, round.target().key.bytes, object.context_to_replace(), before, after).encode();
-                if round.precedes_checkpoint(&object) {
-                    value::set_stable(&mut intent);
-                }
-                // As in any round, only a new value competes with a plain write that has arrived since the prepare.
-                let birth = after.value_dot.or(object.visible().map(|shown| shown.made_by())).map(|birth| birth.clock);
-                let birth = birth.or(keeps_siblings.then(|| object.highest()));
-                let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
-                let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
-                let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
-                *voting = Some(Voting { writers, absent_from_ms, dot: None });
-                // The protocol makes several more copies of a large value.
-                drop(change);
-                self.write_under_lock(
-                    core,
-                    round,
-                    Write { value_dot, ..Write::value(&intent, expires_at_ms) },
-                    &context,
-                );
+        let basis = match kind {
+            LockKind::OwnCopy => Basis::OwnCopy(object.latest()),
+            LockKind::Leased | LockKind::Optimistic => {
+                Basis::Prepared(round.prepare.take().expect("a lock writes once"))
             }
-            (Some(after), None) => {
-                assert!(mutated(Mutation::LoneWriteSkipsIntent), "a batch with changes has an id");
-                self.write_under_lock(core, round, after, &context);
-            }
-            (None, _) if !is_chosen && !mutated(Mutation::UnchosenReadNotRewritten) => {
-                self.write_under_lock(core, round, before, &context);
-            }
-            (None, _) if mutated(Mutation::ReadsNotValidated) => return self.vote(core, held, Vote::default()),
-            (None, _) => {
-                let token = self.operations.begin_internal(
-                    core,
-                    &round.target().key,
-                    Purpose::Transaction(TransactionRequest::Vote(hash)),
-                );
-                self.validate_round(core, round.prepare.take().expect("a lock votes once"), token, hash);
-                held.object = Vec::new();
-            }
+        };
+        let (Some(after), Some(id)) = (after, id) else {
+            assert!(after.is_none() || mutated(Mutation::LoneWriteSkipsIntent), "a batch with changes has an id");
+            self.write_under_lock(core, round, basis, after.unwrap_or(before), &context);
+            return None;
+        };
+        let mut intent = Intent::new(id, round.target().key.bytes, object.context_to_replace(), before, after).encode();
+        if round.precedes_checkpoint(&object) {
+            value::set_stable(&mut intent);
         }
-        self.transactions.locks.keep(held);
+        // As in any round, only a new value competes with a plain write that has arrived since the prepare.
+        let birth = after.value_dot.or(object.visible().map(|shown| shown.made_by())).map(|birth| birth.clock);
+        let birth = birth.or(keeps_siblings.then(|| object.highest()));
+        let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
+        let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
+        let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
+        *voting = Some(Voting { writers, absent_from_ms });
+        // The protocol makes several more copies of a large value.
+        drop(change);
+        self.write_under_lock(
+            core,
+            round,
+            basis,
+            Write { value_dot, ..Write::value(&intent, expires_at_ms) },
+            &context,
+        );
+        None
     }
 
     /// Gives a change the stored form that a round of its own would, and leaves its tree to the cache.
@@ -178,21 +203,20 @@ impl<D: Disk> Execution<D> {
         write_set
     }
 
-    fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {
-        let claim = round.prepare.take().expect("a lock votes once");
+    fn write_under_lock(&mut self, core: &Core, round: &Round, basis: Basis, write: Write<'_>, context: &Context) {
         let target = round.target();
         let token = self.operations.begin_internal(
             core,
             &target.key,
-            Purpose::Transaction(TransactionRequest::Vote(round.hash)),
+            Purpose::Transaction(TransactionRequest::Write(round.hash)),
         );
         let put = Put { context: Some(context), ..put_request(core, token, target, write) };
         // A doubt only aborts the batch.
         let options = request_options(core, target).with_if(RequestOptions::HAS_RECEIPT, true);
-        self.tell_with(core, Event::ClaimedPut { claim, put }, options);
+        self.accept(core, basis, put, options);
     }
 
-    pub(in crate::shard::execution::transaction) fn on_vote_answer(
+    pub(in crate::shard::execution::transaction) fn on_write_answer(
         &mut self,
         core: &Core,
         hash: u128,
@@ -201,12 +225,8 @@ impl<D: Disk> Execution<D> {
     ) {
         let mut held = self.transactions.locks.take(hash);
         let (dot, context, beside) = match answer {
-            Answer::Failed(failure) => {
-                return self.vote(core, held, Vote { failure: Some(*failure), ..Vote::default() });
-            }
-            Answer::Found { reach, .. } => {
-                return self.vote(core, held, Vote { has_unread: *reach != Reach::Owners, ..Vote::default() });
-            }
+            Answer::Failed(failure) => return self.vote(core, held, Vote::veto(*failure), false),
+            Answer::Found { .. } => unreachable!("a write is answered with its dot"),
             Answer::Written { dot, context, .. } => (*dot, context, None),
             Answer::WrittenBeside { dot, context, newest } => (*dot, context, Some(*newest)),
         };
@@ -219,8 +239,8 @@ impl<D: Disk> Execution<D> {
             self.transactions.cleanups.defer_checkpoint(&mut held.round, dot);
             self.on_key_rewritten(core, hash);
         }
-        if let Some(voting) = &mut held.voting {
-            voting.dot = Some(dot);
+        held.written = Some(dot);
+        if let Some(voting) = &held.voting {
             // The clients may get their replies before this core gets the decision.
             let own = OwnWrite { dot, has_no_siblings: true, absent_from_ms: voting.absent_from_ms };
             let target = held.round.target();
@@ -234,14 +254,23 @@ impl<D: Disk> Execution<D> {
                 );
             }
         }
-        self.vote(core, held, Vote { has_unread, ..Vote::default() });
+        self.vote(core, held, Vote { has_unread, ..Vote::default() }, false);
     }
 
-    fn vote(&mut self, core: &Core, held: Box<HeldLock>, vote: Vote) {
-        let vote = Vote { has_intent: held.voting.is_some(), ..vote };
-        let message = Message::Voted { number: held.batch.number, hash: held.round.hash, vote };
-        self.transactions.mailbox.send(held.batch.core, message);
-        if vote.has_intent { self.transactions.locks.keep(held) } else { self.end_lock(core, &held) }
+    /// Sends a vote. The lock of a key without an intent ends with its final vote, or with a failure.
+    pub(super) fn vote(&mut self, core: &Core, mut lock: Box<HeldLock>, vote: Vote, is_final: bool) {
+        let held = match lock.written {
+            _ if lock.voting.is_some() => Held::WithIntent,
+            _ if is_final || vote.failure.is_some() => Held::NoLonger,
+            Some(_) => Held::Rewritten,
+            None => Held::Unwritten,
+        };
+        let has_unread = vote.has_unread && !lock.has_unread;
+        lock.has_unread |= has_unread;
+        let vote = Vote { held, has_unread, ..vote };
+        let message = Message::Voted { number: lock.batch.number, hash: lock.round.hash, vote };
+        self.transactions.mailbox.send(lock.batch.core, message);
+        if held == Held::NoLonger { self.end_lock(core, &lock) } else { self.transactions.locks.keep(lock) }
     }
 
     pub(in crate::shard::execution::transaction) fn on_finish(
@@ -256,7 +285,7 @@ impl<D: Disk> Execution<D> {
         let mut waiter = CleanupWaiter::Nobody;
         if decision == Decision::Committed {
             waiter = CleanupWaiter::Entry(held.batch);
-            match held.voting.as_ref().and_then(|voting| voting.dot) {
+            match held.written {
                 Some(dot) => self.transactions.cleanups.defer_checkpoint(&mut held.round, dot),
                 None => assert!(mutated(Mutation::CommitBeforeIntents), "a commit follows all its intents"),
             }

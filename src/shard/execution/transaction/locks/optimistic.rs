@@ -1,19 +1,21 @@
 //! Optimistic locks (rule TX29). The acceptors can keep only so many leases, so most locks of a large batch give up
-//! theirs after the read. Such a lock still holds back this node's commands. For its vote it prepares again, and vetoes if
-//! the value has changed.
+//! theirs after the read. Such a lock still holds back this node's commands. If its key needs a write it prepares again, and
+//! vetoes if the value has changed.
 //!
-//! Invariant: a key votes under a ballot whose prepare has shown the value that the batch has read.
+//! Invariant: a key is written under a ballot whose prepare has shown the value that the batch has read.
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::value::transaction::BatchId;
 
-use super::{Grant, HeldLock, Locks, Vote};
+use super::intents::deletes_nothing;
+use super::{Grant, HeldLock, LockKind, Locks, Vote};
 use crate::bugs;
 use crate::commands::draft::Change;
 use crate::commands::read_object::ReadObject;
-use crate::commands::transaction::{KeyResult, KeyUse};
-use crate::config::runtime::TransactionMode;
+use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::paxos::{Round, is_self_contained};
@@ -45,12 +47,6 @@ impl Relock {
         }
         let read = ReadObject::new(&self.object, self.read_ms);
         let current = ReadObject::new(object.encoded(), self.read_ms);
-        // A key that is only read is released at its vote. Its value may have changed and returned, so that it was never
-        // current together with those of the other keys.
-        let is_rewritten = current.latest().is_some() && current.latest() != read.latest();
-        if result.usage == KeyUse::Read && is_rewritten && !bugs::READ_VALIDATED_BY_VALUE.is_on() {
-            return false;
-        }
         match (read.visible(), current.visible()) {
             (Some(read), Some(current)) => read.value == current.value && read.expires_at_ms == current.expires_at_ms,
             // Rule TX4 judges the expiry, as if the value were not purged yet.
@@ -60,31 +56,36 @@ impl Relock {
     }
 }
 
-impl Locks {
-    /// A tree, a cart or a key with siblings has more state than its value, so it keeps its lease. Under `strict` so does
-    /// a key without a version, because a value that comes and is purged again would leave no trace.
-    pub(super) fn may_be_optimistic(
-        &self,
-        core: &Core,
-        held: &HeldLock,
-        grant: &Grant,
-        object: &ReadObject<'_>,
-    ) -> bool {
-        let mut requesters = self.keys[&held.round.hash].batches.iter();
-        requesters.any(|requester| requester.batch == held.batch && requester.is_optimistic)
-            && grant.key.source.tree.is_none()
-            && !grant.key.tracks_additions
-            && is_self_contained(object)
-            && (object.latest().is_some() || core.runtime.transactions != TransactionMode::Strict)
-    }
+/// Whether a lock may be optimistic. A tree, a cart or a key with siblings has more state than its value, so it keeps its lease.
+/// The transactions of older versions rely on the promises of readers (rule TX30).
+pub(super) fn is_possible(core: &Core, grant: &Grant, object: &ReadObject<'_>) -> bool {
+    grant.key.source.tree.is_none()
+        && !grant.key.tracks_additions
+        && is_self_contained(object)
+        && core.cluster.view.routes.supports(Feature::ConditionalAccepts)
+}
 
+impl HeldLock {
+    /// Whether the key of an optimistic lock may need an intent or a rewrite.
+    pub(super) fn may_write(&self, result: &KeyResult) -> bool {
+        let object = ReadObject::new(&self.object, self.read_ms);
+        let is_unchanged = match result.change {
+            Change::None => true,
+            Change::Delete => deletes_nothing(&object, self.round.target().policy),
+            _ => false,
+        };
+        !is_unchanged || !self.is_chosen(&object)
+    }
+}
+
+impl Locks {
     pub(super) fn take_relock(&mut self, hash: u128, batch: BatchRef) -> Option<Relock> {
         if self.relocks.get(&hash)?.batch == batch { self.relocks.remove(&hash) } else { None }
     }
 }
 
 fn veto(batch: BatchRef, hash: u128, failure: Failure) -> Message {
-    Message::Voted { number: batch.number, hash, vote: Vote { failure: Some(failure), ..Vote::default() } }
+    Message::Voted { number: batch.number, hash, vote: Vote::veto(failure) }
 }
 
 impl Transactions {
@@ -115,7 +116,7 @@ impl<D: Disk> Execution<D> {
         self.tasks.retry(hash, Default::default());
     }
 
-    /// Votes under the ballot of that prepare.
+    /// Writes under the ballot of that prepare.
     pub(super) fn on_relocked(
         &mut self,
         core: &mut Core,
@@ -130,11 +131,12 @@ impl<D: Disk> Execution<D> {
         let held = HeldLock {
             object: object.encoded().to_vec(),
             reach,
+            kind: LockKind::Optimistic,
             ..HeldLock::of_round(relock.batch, round, relock.read_ms)
         };
         if is_valid && let Some((id, result)) = relock.request.take() {
             self.tasks.of(hash).enter(BatchState::Locked);
-            self.vote_under_lease(core, Box::new(held), id, result, true);
+            self.prepare_key(core, Box::new(held), id, result);
         } else {
             self.end_lock(core, &held);
             self.transactions.veto_relock(hash, relock, Failure::Busy);

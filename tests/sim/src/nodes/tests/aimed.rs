@@ -236,10 +236,8 @@ fn the_cleanup_of_an_intent_drops_no_value_of_dyn_put() {
     let beside_intent = |world: &mut World, key: &str, replicas: &[usize]| {
         let client = world.client(replicas[0], 0);
         world.say(client, &format!("MULTI; SET {key} milk; INCR {{{key}}}other; EXEC"));
-        let intents = |world: &mut World| world.stored_versions(replicas[0], key).siblings.len();
-        world.run_to("the intent", |world| intents(world) > 0).unwrap();
-        add_sibling(world, replicas[0], key, "bread");
         assert_eq!(world.receive(client, 4)[3], "*2 +OK :1");
+        add_sibling(world, replicas[0], key, "bread");
     };
     let left = siblings_after_doubt(beside_intent);
     assert!(left.iter().all(|values| values == "bread+" || values == "bread milk"), "{left:?}");

@@ -14,6 +14,8 @@ use crate::nodes::network::SocketId;
 pub(super) enum MessageKind {
     Prepare,
     Validate,
+    /// A request for versions without a ballot.
+    Check,
     AcceptIntent,
     Accept,
     /// A plain write, a hint, a repair or anti-entropy.
@@ -61,6 +63,7 @@ fn kind_of(message: Message<'_>) -> Option<MessageKind> {
         Message::ClockRead | Message::ClockReply { .. } => return None,
         Message::Claim { .. } | Message::ForwardGet { claims: true, .. } => MessageKind::Prepare,
         Message::Lock { signal: LockSignal::Validate, .. } => MessageKind::Validate,
+        Message::BundleRead(_) | Message::VersionRead { .. } => MessageKind::Check,
         Message::Write { is_claimed: true, object, .. } => accept(Intent::is_in(object)),
         Message::ForwardPut(put) if put.is_claimed => accept(put.write.value.is_some_and(is_intent)),
         Message::Write { .. } | Message::Repair { .. } | Message::Exchange(_) => MessageKind::Replicate,

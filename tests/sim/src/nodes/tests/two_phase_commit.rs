@@ -1,15 +1,18 @@
 //! The rules TX1 to TX10, each with its deliberate bugs. Node 0 coordinates a transaction on the keys `$x` and `$y`, and proposes
-//! the rounds of its commit record. With `ANNULUS_STORY=1` a failed test prints its messages.
+//! the rounds of its commit record. All rounds have a prepare phase, except in `own_copies`. With `ANNULUS_STORY=1` a failed test prints its messages.
 
 mod interference;
 mod large_transactions;
+mod own_copies;
 
 use annulus::node::telemetry::metrics::Metric;
+use annulus::shard::Shard;
 use annulus_cluster::base::mutation::{Mutation, switch};
+use annulus_engine::disk::memory::MemoryDisk;
 
 use super::connections::{Client, context_in};
 use super::interception::Envelope;
-use super::interception::MessageKind::{Accept, AcceptIntent, Prepare, Replicate, Signal};
+use super::interception::MessageKind::{Accept, AcceptIntent, Other, Prepare, Replicate, Signal};
 use super::scripted::{LASTING, cluster_with};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
@@ -56,9 +59,17 @@ impl Stage {
             (0..10_000).map(|number| format!("k{number}")).find(fits).unwrap()
         });
         let mut stage = Self { world, keys };
+        stage.on_each_core(|shard| shard.set_prepares_transactions(true));
         assert_eq!(stage.ask(0, "INCRBY $x 10; INCRBY $y 10"), "10 10");
         stage.world.run_for(10 * MILLISECOND);
         stage
+    }
+
+    fn on_each_core(&mut self, change: impl Fn(&mut Shard<MemoryDisk>)) {
+        let processes = self.world.machines.iter_mut().filter_map(|machine| machine.process.as_mut());
+        for core in processes.flat_map(|process| &mut process.cores) {
+            change(core.shard.as_mut().expect("no turn is running"));
+        }
     }
 
     /// Sends commands through a new client.
@@ -232,10 +243,9 @@ fn a_transaction_that_sees_a_set_sees_the_one_before() {
 fn a_transaction_that_rewrites_a_tombstone_notices_a_set() {
     let audit_beside_sets = || {
         let mut stage = Stage::new([1, 1]);
-        // Only the proposer of a conditional accept learns of its commit.
-        stage.world.run_for(20 * MILLISECOND);
         assert_eq!(stage.ask(0, "DEL $x"), "1");
-        let client = stage.begin_until(0, AUDIT, |subject, it| subject == Y && it.from == 0);
+        // The notice of that commit is held too.
+        let client = stage.begin_until(0, AUDIT, |subject, it| it.from == 0 && (subject == Y || it.kind == Other));
         stage.world.run_for(5 * MILLISECOND);
         assert_eq!([stage.ask(1, "SET $x 20"), stage.ask(1, "SET $y 30")], ["+OK", "+OK"]);
         stage.world.deliver_held();
@@ -244,6 +254,23 @@ fn a_transaction_that_rewrites_a_tombstone_notices_a_set() {
     assert_eq!(audit_beside_sets(), "20 30");
     let _on = annulus::deliberate_bug("tombstone-reports-no-set").unwrap().switch_on();
     assert_eq!(audit_beside_sets(), "30");
+}
+
+/// Otherwise the SET would come after the batch, and the later GET before it.
+#[test]
+fn a_set_that_replaces_an_intent_before_the_last_one_is_chosen_repeats_the_batch() {
+    let transfer_beside_a_set = || {
+        let mut stage = Stage::new([1, 1]);
+        let client = stage.begin_until(0, TRANSFER, |subject, it| subject == Y && it.kind == AcceptIntent);
+        stage.world.run_for(5 * MILLISECOND);
+        assert_eq!(stage.ask(2, "SET $x 20"), "+OK");
+        assert_eq!(stage.ask(2, "GET $y"), "10");
+        stage.world.deliver_held();
+        stage.receive(client, 1)
+    };
+    assert_eq!(transfer_beside_a_set(), "19 11");
+    let _on = annulus::deliberate_bug("writes-not-validated").unwrap().switch_on();
+    assert_eq!(transfer_beside_a_set(), "9 11");
 }
 
 #[test]

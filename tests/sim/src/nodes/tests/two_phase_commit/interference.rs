@@ -8,7 +8,7 @@ use super::{AUDIT, Stage, Subject, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::connections::context_in;
 use crate::nodes::tests::interception::Envelope;
-use crate::nodes::tests::interception::MessageKind::{Accept, AcceptIntent, Prepare, Replicate, Validate};
+use crate::nodes::tests::interception::MessageKind::{Accept, AcceptIntent, Check, Prepare, Replicate, Validate};
 use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
 
@@ -144,7 +144,7 @@ fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
     for pipelines in [renames, increments] {
         check("stopped", &[(Mutation::ShutdownRunsBacklog, "runs")], || {
             let (mut world, _) = cluster_with::<3>(3, &[("shutdown-timeout", "100ms")]);
-            world.hold(|it| it.kind == Prepare);
+            world.hold(|it| matches!(it.kind, Prepare | Check));
             for (core, pipeline) in (0..3).cycle().zip(&pipelines) {
                 let client = world.client(0, core);
                 world.say(client, pipeline);
@@ -417,7 +417,7 @@ fn a_watched_key_that_is_only_read_is_validated_after_the_intents() {
     for watched in ["$x", "$x $y"] {
         assert_eq!(exec_beside_a_write(watched), (true, "20 10".to_owned()), "{watched}");
     }
-    let _on = annulus::deliberate_bug("watched-keys-vote-together").unwrap().switch_on();
+    let _on = annulus::deliberate_bug("reads-validated-before-intents").unwrap().switch_on();
     assert_eq!(exec_beside_a_write("$x $y"), (false, "20 11".to_owned()));
 }
 

@@ -6,21 +6,18 @@ use super::Subject::{X, Y};
 use super::{AUDIT, Stage, TRANSFER};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::connections::Client;
-use crate::nodes::tests::interception::MessageKind::Prepare;
+use crate::nodes::tests::interception::MessageKind::{Check, Prepare};
 
-/// A stage on which all locks of node 0 are optimistic.
-fn optimistic_stage() -> Stage {
-    let mut stage = Stage::new([1, 1]);
-    let process = stage.world.machines[0].process.as_mut().expect("the node serves");
-    for core in &mut process.cores {
-        core.shard.as_mut().expect("no turn is running").limit_small_transactions(0, 4);
-    }
+/// A stage on which all locks are optimistic.
+fn optimistic_stage(flags: &[(&'static str, &str)]) -> Stage {
+    let mut stage = Stage::with_flags([1, 1], flags);
+    stage.on_each_core(|shard| shard.limit_small_transactions(0, 4));
     stage
 }
 
 /// The reply to a transaction on both keys, if another node runs a command after `$x` was read.
 fn run_beside(transaction: &str, command: &str) -> (String, u64) {
-    let mut stage = optimistic_stage();
+    let mut stage = optimistic_stage(&[]);
     let client = stage.begin_until(0, transaction, |subject, it| subject == Y && it.kind == Prepare);
     stage.world.run_for(5 * MILLISECOND);
     let began = stage.world.now;
@@ -47,8 +44,6 @@ fn an_optimistic_lock_notices_a_changed_value() {
 #[test]
 fn a_key_that_is_only_read_must_keep_its_version() {
     assert_eq!(run_beside(AUDIT, "INCRBY $x 0"), ("10 10".to_owned(), 1));
-    let _on = annulus::deliberate_bug("read-validated-by-value").unwrap().switch_on();
-    assert_eq!(run_beside(AUDIT, "INCRBY $x 0"), ("10 10".to_owned(), 0));
 }
 
 /// Begins a transaction that uses `$x` and writes `$y`, and returns while the second prepare of `$y` is held.
@@ -65,32 +60,32 @@ fn begin_until_last_lock(stage: &mut Stage, transaction: &str) -> Client {
 #[test]
 fn reads_are_validated_after_the_last_optimistic_lock() {
     let write_skew = || {
-        let mut stage = optimistic_stage();
+        let mut stage = optimistic_stage(&[]);
         let first = begin_until_last_lock(&mut stage, "EVAL <calls> 2 $x $y GET,$x INCRBY,$y,100");
         assert_eq!(stage.ask(2, "EVAL <calls> 2 $x $y GET,$y INCRBY,$x,100"), "10 110");
         stage.world.deliver_held();
         stage.receive(first, 1)
     };
     assert_eq!(write_skew(), "110 110");
-    let _on = annulus::deliberate_bug("reads-vote-before-last-lock").unwrap().switch_on();
+    let _on = annulus::deliberate_bug("reads-validated-before-intents").unwrap().switch_on();
     assert_eq!(write_skew(), "10 110");
 }
 
 #[test]
-fn the_delete_of_an_absent_cart_keeps_its_lock() {
-    let has_write_skew = || {
-        let mut stage = optimistic_stage();
-        assert!(stage.ask(0, "DEL $x; DYN.ADMIN KEYSPACE SET $x preset cart").contains("conflicts merge"));
-        stage.world.run_for(SECOND);
-        let first = begin_until_last_lock(&mut stage, "EVAL <calls> 2 $x $y DEL,$x INCRBY,$y,100");
-        let second = stage.begin(2, "EVAL <calls> 2 $x $y GET,$y SADD,$x,item");
-        stage.world.run_for(20 * MILLISECOND);
+fn an_absent_key_is_validated_before_its_tombstone_can_be_purged() {
+    let retries = || {
+        let mut stage = optimistic_stage(&[("deadline", "20s")]);
+        let client =
+            stage.begin_until(0, "EVAL <calls> 2 {$x}absent $y GET,{$x}absent GET,$y", |_, it| it.kind == Check);
+        stage.world.run_for(7 * SECOND);
         stage.world.deliver_held();
-        [stage.receive(first, 1), stage.receive(second, 1)] == ["0 110", "10 1"]
+        assert_eq!(stage.receive(client, 1), "10");
+        stage.world.run_for(SECOND / 2);
+        stage.world.count(Metric::TransactionRetries)
     };
-    assert!(!has_write_skew());
-    let _on = annulus::deliberate_bug("absent-delete-votes-early").unwrap().switch_on();
-    assert!(has_write_skew());
+    assert_eq!(retries(), 1);
+    let _on = annulus::deliberate_bug("late-validation-counts").unwrap().switch_on();
+    assert_eq!(retries(), 0);
 }
 
 #[test]
