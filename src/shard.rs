@@ -105,6 +105,8 @@ pub struct Shard<D: Disk> {
     gathered: prefetch::Gathered,
     /// Flow-control probes that wait for this core's subscribers, each with its steady-clock arrival time.
     held_probes: Vec<(ReplyTo, u64)>,
+    /// On core 0, the ids of the keyspace events that this node has delivered.
+    event_ids: notifications::RecentIds,
     last_tick_ns: u64,
     last_slow_tick_ns: u64,
     /// The store's progress with cluster-wide FLUSHALLs.
@@ -143,6 +145,7 @@ impl<D: Disk> Shard<D> {
             links: Links::new(life.session, core.now_us()),
             gathered: prefetch::Gathered::default(),
             held_probes: Vec::new(),
+            event_ids: Default::default(),
             last_tick_ns: 0,
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
@@ -544,7 +547,7 @@ impl<D: Disk> Shard<D> {
         // Operations that need no disk have already completed.
         self.take_ended();
         if self.drain == Drain::No {
-            self.execution.step_removals(&mut self.core, None);
+            self.execution.step_removals(&mut self.core);
         }
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");

@@ -2,12 +2,12 @@
 //!
 //! Hints, pages and empty collections are not reported, nor are the keys that recovery finds expired.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use crate::index::Entry;
-use crate::{Disk, Engine, ReadPlan};
+use crate::index::{Entry, IndexHash};
+use crate::{Disk, Engine, Key, ReadPlan};
 
 /// With so many reports waiting, a standalone store expires no further keys: compaction would drop the unread names.
 const BACKLOG_MAX: usize = 4096;
@@ -34,6 +34,8 @@ pub struct Removal {
     pub clock: Clock,
     /// When it was removed, on the steady clock.
     pub at_us: u64,
+    /// The expiry of its value in Unix milliseconds; 0 for none.
+    pub expires_at_ms: u64,
 }
 
 /// The reports that the caller has not taken yet.
@@ -42,6 +44,8 @@ pub struct Removals {
     causes: Vec<RemovalCause>,
     named: VecDeque<(Removal, Box<[u8]>)>,
     unread: VecDeque<(Removal, ReadPlan)>,
+    /// In a standalone store, the reports that [`Engine::take_removal`] has not returned yet.
+    unsettled: BTreeMap<IndexHash, Removal>,
     name_bytes: usize,
     dropped: u64,
 }
@@ -83,7 +87,15 @@ impl Removals {
 
     /// The memory of the reports. Beyond a sixteenth of the store's limit, further ones are dropped.
     pub fn bytes(&self) -> usize {
-        self.name_bytes + (self.named.len() + self.unread.len()) * size_of::<(Removal, ReadPlan)>()
+        let reports = self.named.len() + self.unread.len() + self.unsettled.len();
+        self.name_bytes + reports * size_of::<(Removal, ReadPlan)>()
+    }
+
+    /// Forgets the removals whose reports were taken. The caller has settled or dropped all of those.
+    pub fn forget_taken(&mut self) {
+        if self.is_empty() {
+            self.unsettled.clear();
+        }
     }
 
     /// The number of reports that were dropped since the last call.
@@ -103,6 +115,33 @@ impl<D: Disk> Engine<D> {
         &mut self.removals
     }
 
+    /// In a standalone store, returns the removal that has left a key absent, unless an earlier call has returned it. So a
+    /// caller can announce it before it writes the key again. A value that is not in the index yet may be returned repeatedly.
+    pub fn take_removal(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Removal> {
+        if self.removals.causes.is_empty() {
+            return None;
+        }
+        // This reports a value that has just expired.
+        self.counted(key, now_ms);
+        let reported = self.removals.unsettled.remove(&IndexHash::of(key.hash));
+        if self.describe(key, now_ms).is_some() {
+            return None;
+        }
+        let Some(pending) = self.pending.get(key.hash) else { return reported };
+        let record = pending.view();
+        let is_expired = pending.counts_as_key
+            && (1..=now_ms).contains(&record.expires_at_ms())
+            && !self.flush_all.hides(record.dot().clock)
+            && self.removals.causes.contains(&RemovalCause::Expired);
+        is_expired.then(|| Removal {
+            cause: RemovalCause::Expired,
+            partition: key.partition,
+            clock: record.dot().clock,
+            at_us: self.now_us,
+            expires_at_ms: record.expires_at_ms(),
+        })
+    }
+
     /// Whether the removal of an entry's value is to be reported.
     #[inline]
     pub(crate) fn reports_removal(&self, cause: RemovalCause, partition: u16, entry: &Entry) -> bool {
@@ -120,11 +159,12 @@ impl<D: Disk> Engine<D> {
             self.removals.dropped += 1;
             return;
         }
-        let removal = Removal { cause, partition, clock: entry.clock, at_us: self.now_us };
+        let expires_at_ms = self.keydir.expires_at(partition, entry).unwrap_or(0);
+        let removal = Removal { cause, partition, clock: entry.clock, at_us: self.now_us, expires_at_ms };
         let name: Option<Box<[u8]>> = name.map(Box::from);
         match name.or_else(|| self.record_without_io(partition, entry).map(|record| record.key().into())) {
             // A write has replaced the value in time.
-            Some(name) if self.pending.get(self.key(&name, partition).hash).is_some() => {}
+            Some(name) if self.pending.get(self.key(&name, partition).hash).is_some() => return,
             Some(name) => {
                 self.removals.name_bytes += name.len();
                 self.removals.named.push_back((removal, name));
@@ -133,6 +173,9 @@ impl<D: Disk> Engine<D> {
                 let plan = self.plan(partition, entry);
                 self.removals.unread.push_back((removal, plan));
             }
+        }
+        if self.config.is_alone {
+            self.removals.unsettled.insert(entry.hash, removal);
         }
     }
 }

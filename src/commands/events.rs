@@ -51,11 +51,16 @@ impl EventLog {
 
     /// Adds an event if its class is on. Events beyond the limit would not fit the node's queue.
     pub(crate) fn record(&mut self, class: EventClasses, name: &str, key: &[u8]) {
+        self.record_with_id(class, name, key, None);
+    }
+
+    /// The same for an event that may be recorded several times, on any node.
+    pub(crate) fn record_with_id(&mut self, class: EventClasses, name: &str, key: &[u8], id: Option<u64>) {
         if !self.classes.has(class) {
             return;
         }
         if self.recorded.bytes() < self.bytes_max {
-            self.recorded.push(KeyEvent { classes: self.classes, name: name.as_bytes(), key });
+            self.recorded.push(KeyEvent { classes: self.classes, name: name.as_bytes(), key, id });
         } else if self.recorded.bytes() < 2 * self.bytes_max {
             self.recorded.push(KeyEvent::DROPPED);
         }

@@ -9,13 +9,16 @@ use crate::node::telemetry::metrics::Metric;
 impl<D: Disk> Shard<D> {
     /// Runs at each tick.
     pub(super) fn count_memory(&mut self) {
-        let Self { core, clients, routing, execution, .. } = self;
+        let Self { core, clients, routing, execution, event_ids, .. } = self;
+        event_ids.age(core.now_us());
         let cores = usize::from(core.map.cores());
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
         let script_bytes = core.scripts.memory_bytes(core.map.cores());
         let cart_bytes = execution.cart_cache.bytes();
-        let event_bytes =
-            core.node.events.bytes() / cores + core.notifier.bytes() + execution.engine_mut().removals().bytes();
+        let event_bytes = core.node.events.bytes() / cores
+            + core.notifier.bytes()
+            + execution.engine_mut().removals().bytes()
+            + event_ids.bytes();
         let tracking_bytes = execution.tick_tracking(core);
         let budget = &core.node.memory_budget;
         // One core may hold all working memory, and must not refuse writes because of that.

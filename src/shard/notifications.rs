@@ -7,7 +7,8 @@
 //!
 //! * **K1** Events stay with their command's reply, and the client's node publishes them when the write has succeeded.
 //!   Otherwise each replica, retry and discarded run would announce it.
-//! * **K2** One replica announces an expiry or an eviction: see `execution::removals`.
+//! * **K2** One replica announces an expiry or an eviction, and so does a write that meets an expired value: see
+//!   `execution::removals`. Each node delivers only the first message with an expiry's id.
 //! * **K3** On a port for cluster clients, a subscriber gets only the events of that primary's slots. Such a client
 //!   subscribes at every primary.
 //!
@@ -16,8 +17,12 @@
 //!
 //! Invariant: a core queues events before it sends their replies.
 
+mod recent_ids;
+
 use std::io::Write;
 
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::Database;
 
@@ -30,6 +35,7 @@ use crate::limits;
 use crate::node::shared::event_queue::{self, KeyEvent};
 use crate::node::slot;
 use crate::node::telemetry::metrics::Metric;
+pub(super) use recent_ids::RecentIds;
 
 /// An event-loop iteration publishes no further events after this time.
 const PUBLISHING_NS_MAX: u64 = 10_000_000;
@@ -92,9 +98,7 @@ impl<D: Disk> Shard<D> {
         loop {
             let events = self.core.node.events.pop();
             for event in events.iter() {
-                let is_published = self.publish_event(row, event, &mut channel);
-                let metric = if is_published { Metric::KeyspaceEvents } else { Metric::KeyspaceEventsDropped };
-                self.core.counts.add(metric, 1);
+                self.publish_event(row, event, &mut channel);
             }
             due_bytes = due_bytes.saturating_sub(events.bytes());
             if due_bytes == 0 || !self.can_publish_events() || self.core.stopwatch_ns() >= deadline_ns {
@@ -103,17 +107,25 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Returns whether the event has gone to all its channels. `channel` is a buffer for their names.
-    fn publish_event(&mut self, row: &'static Row, event: KeyEvent<'_>, channel: &mut Vec<u8>) -> bool {
-        let KeyEvent { classes, name, key } = event;
+    /// Publishes an event on its channels, and counts it. `channel` is a buffer for their names.
+    fn publish_event(&mut self, row: &'static Row, event: KeyEvent<'_>, channel: &mut Vec<u8>) {
+        let KeyEvent { classes, name, key, id } = event;
         if classes == KeyEvent::DROPPED.classes {
-            return false;
+            return self.core.counts.add(Metric::KeyspaceEventsDropped, 1);
         }
         let (database, key) = Database::split(key);
         let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
         let forms = [(EventClasses::KEYSPACE, "keyspace", key, name), (EventClasses::KEYEVENT, "keyevent", name, key)];
+        let sends_id = id.is_some() && self.core.cluster.view.routes.supports(Feature::ExpiryIds);
+        let mut is_new = false;
         let mut is_complete = true;
-        for (_, kind, subject, payload) in forms.into_iter().filter(|(class, ..)| classes.has(*class)) {
+        for (class, kind, subject, payload) in forms.into_iter().filter(|(class, ..)| classes.has(*class)) {
+            // Each of the two messages has an id of its own.
+            let id = id.map(|id| id ^ u64::from(class.0));
+            if id.is_some_and(|id| !self.event_ids.insert(id, self.core.now_us())) {
+                continue;
+            }
+            is_new = true;
             channel.clear();
             write!(channel, "__{kind}@{}__:", database.number()).expect("a vector grows");
             if channel.len() + subject.len() > limits::CHANNEL_BYTES_MAX {
@@ -121,11 +133,23 @@ impl<D: Disk> Shard<D> {
                 continue;
             }
             channel.extend_from_slice(subject);
-            let args = [row.name.as_bytes(), channel.as_slice(), payload];
-            let request = Request { partition: partition + 1, ..Request::internal(row, &args) };
+            let id = id.unwrap_or(0).to_le_bytes();
+            let args = [row.name.as_bytes(), channel.as_slice(), payload, &id];
+            let request = Request { partition: partition + 1, ..Request::internal(row, &args[..3]) };
             self.deliver_from_peer(&request);
+            let request = if sends_id { Request { args: &args, ..request } } else { request };
             self.routing.publish_event(&mut self.core, &mut self.links, &request);
         }
-        is_complete
+        let metric = if is_complete { Metric::KeyspaceEvents } else { Metric::KeyspaceEventsDropped };
+        self.core.counts.add(metric, is_new.into());
+    }
+
+    /// Delivers another node's message, unless it has the id of an event that this node has had. All nodes send their events to
+    /// core 0.
+    pub(super) fn on_peer_message(&mut self, request: &Request<'_>) {
+        let id = request.args.get(3).and_then(|id| <[u8; 8]>::try_from(*id).ok()).map(u64::from_le_bytes);
+        if id.is_none_or(|id| self.event_ids.insert(id, self.core.now_us())) {
+            self.deliver_from_peer(&Request { args: &request.args[..3], ..*request });
+        }
     }
 }

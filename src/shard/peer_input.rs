@@ -65,7 +65,7 @@ impl<D: Disk> Shard<D> {
         let reply_as = (flags.protocol(), ClientOptions::internal());
         let request = Request::new(part.row, reply_as, flags.database(), flags.partition(), &part.args);
         match part.row.route {
-            Route::Messages => self.deliver_from_peer(&request),
+            Route::Messages => self.on_peer_message(&request),
             _ if flow_control::is_probe(part.row) => self.routing.probe_subscribers(&mut self.core, to),
             _ => self.run_request(&request, to),
         }

@@ -11,6 +11,8 @@ use crate::limits;
 const CHUNK_BYTES: usize = 16 << 10;
 /// The bytes of an event before its key.
 const HEAD_BYTES: usize = 5;
+/// The flag beside the length of an event's name that says it has an id.
+const HAS_ID: u8 = 0x80;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyEvent<'a> {
@@ -19,11 +21,13 @@ pub(crate) struct KeyEvent<'a> {
     pub(crate) name: &'a [u8],
     /// The key's stored name.
     pub(crate) key: &'a [u8],
+    /// Subscribers get only the first event with this id.
+    pub(crate) id: Option<u64>,
 }
 
 impl KeyEvent<'_> {
     /// The placeholder of an event without room. It counts as dropped unless its change is rolled back.
-    pub(crate) const DROPPED: Self = Self { classes: EventClasses::NONE, name: b"", key: b"" };
+    pub(crate) const DROPPED: Self = Self { classes: EventClasses::NONE, name: b"", key: b"", id: None };
 }
 
 /// The most bytes of events that wait in one place.
@@ -67,7 +71,7 @@ impl Drop for Charge {
 
 #[derive(Debug, Clone, Default)]
 struct Buffer {
-    /// Each event is: classes u16 │ key length u16 │ name length u8 │ key │ name.
+    /// Each event is: classes u16 │ key length u16 │ name length u8, with [`HAS_ID`] │ key │ name │ perhaps id u64.
     encoded: Vec<u8>,
     charge: Option<Charge>,
 }
@@ -94,14 +98,18 @@ impl Events {
         }
     }
 
-    pub(crate) fn push(&mut self, KeyEvent { classes, name, key }: KeyEvent<'_>) {
+    pub(crate) fn push(&mut self, KeyEvent { classes, name, key, id }: KeyEvent<'_>) {
         let out = self.encoded_mut();
         out.reserve(HEAD_BYTES + key.len() + name.len());
         out.extend(classes.0.to_le_bytes());
         out.extend(u16::try_from(key.len()).expect("the key's length was checked").to_le_bytes());
-        out.push(u8::try_from(name.len()).expect("an event has a short name"));
+        assert!(name.len() < HAS_ID.into(), "an event has a short name");
+        out.push(name.len() as u8 | id.map_or(0, |_| HAS_ID));
         out.extend_from_slice(key);
         out.extend_from_slice(name);
+        if let Some(id) = id {
+            out.extend(id.to_le_bytes());
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = KeyEvent<'_>> {
@@ -109,9 +117,15 @@ impl Events {
         std::iter::from_fn(move || {
             let (head, body) = rest.split_first_chunk::<HEAD_BYTES>()?;
             let (key, body) = body.split_at(u16::from_le_bytes([head[2], head[3]]).into());
-            let (name, body) = body.split_at(head[4].into());
+            let (name, body) = body.split_at((head[4] & !HAS_ID).into());
             rest = body;
-            Some(KeyEvent { classes: EventClasses(u16::from_le_bytes([head[0], head[1]])), name, key })
+            let mut id = None;
+            if head[4] & HAS_ID != 0 {
+                let (bytes, body) = body.split_first_chunk()?;
+                id = Some(u64::from_le_bytes(*bytes));
+                rest = body;
+            }
+            Some(KeyEvent { classes: EventClasses(u16::from_le_bytes([head[0], head[1]])), name, key, id })
         })
     }
 

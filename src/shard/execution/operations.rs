@@ -88,6 +88,8 @@ pub(super) enum Purpose {
     Reread,
     /// A read of a key that this replica has expired or evicted.
     Removal(Box<RemovedKey>),
+    /// A read of a key whose value may have expired, before a blind write replaces that.
+    Overwritten(Box<OwnedKey>),
     Transaction(TransactionRequest),
 }
 
@@ -203,7 +205,11 @@ impl Operations {
         let quorum = || quorum(core, target.options, target.policy);
         let class = match &purpose {
             Purpose::Read(..) | Purpose::CartRead(_) if quorum().r == 1 => RequestClass::ReadOne,
-            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_) => RequestClass::Read,
+            Purpose::Read(..)
+            | Purpose::CartRead(_)
+            | Purpose::Reread
+            | Purpose::Removal(_)
+            | Purpose::Overwritten(_) => RequestClass::Read,
             Purpose::Write(_) | Purpose::VersionedWrite(_) if quorum().w == 1 => RequestClass::WriteOne,
             Purpose::Write(_) | Purpose::VersionedWrite(_) => RequestClass::Write,
             Purpose::Round(_) | Purpose::LoneWrite(_) | Purpose::Record(_) | Purpose::Transaction(_) => {

@@ -56,6 +56,7 @@ use super::own_writes::{OwnWrite, Written, misses_own_write};
 use super::owned_key::OwnedKey;
 use super::protocol_requests::{get_request, read_quorum};
 use super::receipts::receipts_of;
+use super::removals::announce_met_expiry;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::suspects::may_read_sloppily;
 use super::task::{CommitMode, Origin, Task, TaskKind, take_batch};
@@ -399,6 +400,9 @@ impl<D: Disk> Execution<D> {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);
             }
+        }
+        if round.mode == CommitMode::Paxos {
+            announce_met_expiry(core, round.target().key.bytes, &object);
         }
         match round.tasks[0].kind {
             TaskKind::Lock(_) => return self.grant_lock(core, answers, round, Some((object, reach)), None),

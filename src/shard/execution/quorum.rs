@@ -23,6 +23,7 @@ use super::engine_key::EngineKey;
 use super::operations::{BlindWrite, CartRead, Purpose, Reader, WriteFacts};
 use super::own_writes::{OwnWrite, OwnWrites};
 use super::protocol_requests::{get_request, put_request};
+use super::removals::announces_met_expiries;
 use super::request::{Parked, Reply, ReplyTo, Request, Target};
 use super::suspects::{may_read_sloppily, request_options};
 use super::task::CommitMode;
@@ -123,6 +124,9 @@ impl<D: Disk> Execution<D> {
         reply: &[u8],
         to: ReplyTo,
     ) {
+        if announces_met_expiries(core) {
+            self.look_for_expiry(core, request.the_key());
+        }
         let write = blind_write(change, request.args);
         let blind = BlindWrite::new(request.park(to), reply, core.collections.events.take());
         let token = self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(blind));
@@ -164,6 +168,9 @@ impl<D: Disk> Execution<D> {
             let is_tracked = self.observers.tracking.wants_read(request.asker, request.the_key());
             return self.begin_read(core, request, Reader::DynGet(is_tracked.then(|| Box::new(request.park(to)))), to);
         };
+        if announces_met_expiries(core) {
+            self.look_for_expiry(core, request.the_key());
+        }
         let key = request.the_key().bytes;
         let mut events = match write.value {
             Some(_) => core.event(EventClasses::STRING, "set", key),

@@ -1,17 +1,28 @@
 //! Announces the keys that the engine has expired or evicted.
 //!
 //! ```text
-//! report ─▶ the first reachable replica? ─▶ read the name ─▶ is the key gone? ─▶ `expired`, `evicted`
+//! the engine's report ─▶ the first reachable replica? ─▶ read the name ─▶ is the key gone? ─┬─▶ `expired`, `evicted`
+//! a command that may write the key ─▶ has its value expired? ───────────────────────────────┘
 //! ```
+//!
+//! The second way is for a key that is written again before the first one ends. It also puts `expired` before the events of
+//! that write. Both may announce one expiry, so the event has an id that follows from the key and its expiry time.
 //!
 //! Invariant (rule K2): a cluster node announces a version only after a majority has shown no live value and no later
 //! version. Otherwise a stale replica would end a session that was renewed.
 
+use annulus_base::random;
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::ids::Home;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_engine::{Disk, Key, Removal, RemovalCause};
+use annulus_cluster::data_plane::store::{Store, Versions};
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Disk, Key, Limits, Removal, RemovalCause};
+use annulus_object::value;
 use annulus_object::value::transaction::Intent;
 
 use super::operations::Purpose;
+use super::owned_key::{OwnedKey, key_of};
 use super::readings::Reading;
 use super::task_queues::BatchState;
 use super::{Execution, Fetched};
@@ -26,6 +37,8 @@ const IN_FLIGHT_MAX: usize = 64;
 const RETRIES_MAX: usize = 1024;
 /// A check without a result is repeated for so long after the removal.
 const RETRY_US: u64 = 5_000_000;
+/// A command announces an expiry of at most this age. Nodes remember the ids of their events for longer.
+const RECENT_MS: u64 = Limits::PRODUCTION.passed_after_ms;
 
 pub(super) struct RemovedKey {
     removal: Removal,
@@ -40,18 +53,51 @@ pub(super) struct RemovalChecks {
     due: Vec<RemovedKey>,
     /// These are due at the next tick.
     retries: Vec<RemovedKey>,
+    /// A standalone node has met these when it has locked their keys, and announces them before the commit.
+    met: Vec<RemovedKey>,
 }
 
 fn is_announcer(core: &Core, removal: Removal) -> bool {
     core.cluster.coverage.as_ref().is_none_or(|coverage| coverage.covers(removal.partition))
 }
 
+/// Whether the commands of a cluster node announce the expiries that they meet.
+#[inline]
+pub(super) fn announces_met_expiries(core: &Core) -> bool {
+    core.collections.events.classes.has(EventClasses::EXPIRED) && core.cluster.view.routes.supports(Feature::ExpiryIds)
+}
+
+/// The time at which a key has expired, if that was lately and nothing was written since.
+pub(super) fn recent_expiry_ms(object: &ReadObject<'_>) -> Option<u64> {
+    let last = object.siblings().last()?;
+    let is_key = last.value.is_some_and(|stored| !value::is_hidden(stored) && !value::is_deferred(stored));
+    let is_recent = (object.now_ms.saturating_sub(RECENT_MS).max(1)..=object.now_ms).contains(&last.expires_at_ms);
+    (is_key && is_recent && object.visible().is_none()).then_some(last.expires_at_ms)
+}
+
+fn announce_expiry(core: &mut Core, name: &[u8], expires_at_ms: u64) {
+    let id = key_of(core, name).hash as u64 ^ random::mix(expires_at_ms);
+    let mut log = core.collections.events.with_same_settings();
+    log.record_with_id(EventClasses::EXPIRED, "expired", name, Some(id));
+    core.notifier.commit(None, log.take());
+}
+
+/// Announces the expiry in an object that a majority has returned.
+#[inline]
+pub(super) fn announce_met_expiry(core: &mut Core, name: &[u8], object: &ReadObject<'_>) {
+    if announces_met_expiries(core)
+        && let Some(expires_at_ms) = recent_expiry_ms(object)
+    {
+        announce_expiry(core, name, expires_at_ms);
+    }
+}
+
 impl RemovedKey {
     fn announce(&self, core: &mut Core) {
-        let events = match self.removal.cause {
-            RemovalCause::Expired => core.event(EventClasses::EXPIRED, "expired", &self.name),
-            _ => core.event(EventClasses::EVICTED, "evicted", &self.name),
-        };
+        if self.removal.cause == RemovalCause::Expired {
+            return announce_expiry(core, &self.name, self.removal.expires_at_ms);
+        }
+        let events = core.event(EventClasses::EVICTED, "evicted", &self.name);
         core.notifier.commit(None, events);
     }
 }
@@ -75,12 +121,19 @@ impl RemovalChecks {
     }
 
     /// Handles the object of a majority; `None` if none has answered.
-    pub(super) fn on_replicas_read(&mut self, core: &mut Core, removed: RemovedKey, object: Option<ReadObject<'_>>) {
+    pub(super) fn on_replicas_read(
+        &mut self,
+        core: &mut Core,
+        mut removed: RemovedKey,
+        object: Option<ReadObject<'_>>,
+    ) {
         self.in_flight -= 1;
         let Some(object) = object.filter(|object| !Intent::is_in(object.encoded())) else {
             return self.retry(core, removed);
         };
         if object.visible().is_none() && object.latest().is_none_or(|dot| dot.clock <= removed.removal.clock) {
+            // Siblings may have different expiries, and all nodes have to name the same one.
+            removed.removal.expires_at_ms = recent_expiry_ms(&object).unwrap_or(removed.removal.expires_at_ms);
             removed.announce(core);
         }
     }
@@ -97,32 +150,68 @@ impl<D: Disk> Execution<D> {
 
     pub(super) fn tick_removals(&mut self, core: &mut Core) {
         self.removals.due.append(&mut self.removals.retries);
+        if self.removals.due.is_empty() && self.removals.in_flight == 0 {
+            self.engine_mut().removals().forget_taken();
+        }
         core.counts.add(Metric::KeyspaceEventsDropped, self.engine_mut().removals().take_dropped());
     }
 
-    /// Goes on with the engine's reports. A standalone node calls this before it commits the events of a write, with the
-    /// key that it has `written`: the write may have found that key expired.
+    /// Notes the removal that a standalone node meets when it loads a key. [`Execution::announce_met_removals`] follows.
+    #[cold]
+    pub(super) fn meet_removal(&mut self, key: &Key<'_>, now_ms: u64) {
+        if let Some(removal) = self.engine_mut().take_removal(key, now_ms) {
+            self.removals.met.push(RemovedKey { removal, name: key.bytes.into() });
+        }
+    }
+
     #[inline]
-    pub(in crate::shard) fn step_removals(&mut self, core: &mut Core, written: Option<&Key<'_>>) {
-        if !self.engine_mut().removals().is_empty() || !self.removals.due.is_empty() {
-            self.check_removals(core, written);
+    pub(super) fn announce_met_removals(&mut self, core: &mut Core) {
+        for removed in self.removals.met.drain(..) {
+            removed.announce(core);
+        }
+    }
+
+    /// Does both, if events are on.
+    #[inline(always)]
+    pub(super) fn announce_removal_of(&mut self, core: &mut Core, key: &Key<'_>) {
+        if core.collections.events.is_on() {
+            self.meet_removal(key, core.now.unix_ms);
+            self.announce_met_removals(core);
+        }
+    }
+
+    /// Reads the key of a blind write that follows, unless this node knows that no expired value is replaced.
+    #[cold]
+    pub(super) fn look_for_expiry(&mut self, core: &Core, key: &Key<'_>) {
+        let view = &core.cluster.view;
+        if view.routes.owners(key.partition).contains(&view.own) {
+            let mut versions = Versions::default();
+            self.store.versions(Home::Owned(key.partition), key, &mut versions);
+            if versions.siblings.last().is_none_or(|last| !last.is_over(core.now.unix_ms)) {
+                return;
+            }
+        }
+        self.read_majority(core, *key, Purpose::Overwritten(Box::new(OwnedKey::of(key))));
+    }
+
+    /// Goes on with the engine's reports.
+    #[inline]
+    pub(in crate::shard) fn step_removals(&mut self, core: &mut Core) {
+        if !self.engine_mut().removals().is_empty() || !self.removals.due.is_empty() || !self.removals.met.is_empty() {
+            self.check_removals(core);
         }
     }
 
     #[cold]
-    fn check_removals(&mut self, core: &mut Core, written: Option<&Key<'_>>) {
+    fn check_removals(&mut self, core: &mut Core) {
+        self.announce_met_removals(core);
         while core.cluster.is_standalone() || self.removals.in_flight < IN_FLIGHT_MAX && self.replication.has_room() {
             if let Some(removed) = self.removals.due.pop() {
                 self.check_removal(core, removed);
                 continue;
             }
             let Some((removal, name)) = self.engine_mut().removals().pop_named() else { break };
-            let removed = RemovedKey { removal, name };
-            if written.is_some_and(|key| *key.bytes == *removed.name) {
-                removed.announce(core)
-            } else {
-                self.check_removal(core, removed)
-            }
+            self.check_removal(core, RemovedKey { removal, name });
         }
         while self.removals.in_flight + self.removals.due.len() < IN_FLIGHT_MAX
             && let Some((removal, plan)) = self.engine_mut().removals().pop_unread()
@@ -149,6 +238,8 @@ impl<D: Disk> Execution<D> {
         } else if matches!(self.tasks.state(key.hash), Some(BatchState::Open(_) | BatchState::Locked)) {
             // The batch may renew the key.
             self.removals.retry(core, removed);
+        } else if core.cluster.is_standalone() {
+            self.announce_removal_of(core, &key);
         } else if self.engine().describe(&key, core.now.unix_ms).is_none() {
             removed.announce(core);
         }

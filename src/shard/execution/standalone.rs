@@ -193,6 +193,7 @@ impl<D: Disk> Execution<D> {
         let key = request.the_key();
         let conflicts = request.policy.conflicts;
         let reply_start = out.len();
+        self.announce_removal_of(core, key);
         let mut stored = EngineKey::new(self.store.engine_mut(), key, core.now.unix_ms).with_fetched(fetched);
         stored.is_pinned = fetched.is_some() && reads_string(request);
         // The block drops the batch in place; `drop` would copy it first.
@@ -225,7 +226,7 @@ impl<D: Disk> Execution<D> {
         let after = match committed {
             Ok(Committed::After(after)) => {
                 if !core.collections.events.recorded.is_empty() {
-                    self.commit_events(core, request, after);
+                    Self::commit_events(core, request, after);
                 }
                 after
             }
@@ -245,10 +246,9 @@ impl<D: Disk> Execution<D> {
         Ok(Reply::Later)
     }
 
-    /// Commits the events of a command that has run alone, behind the expiry that it may have met.
+    /// Commits the events of a command that has run alone.
     #[cold]
-    fn commit_events(&mut self, core: &mut Core, request: &Request<'_>, after: Option<Commit>) {
-        self.step_removals(core, request.key.as_ref());
+    fn commit_events(core: &mut Core, request: &Request<'_>, after: Option<Commit>) {
         let after = if is_acknowledged_early(request) { None } else { after };
         core.notifier.commit(after, core.collections.events.take());
     }
@@ -403,6 +403,7 @@ impl<D: Disk> Execution<D> {
         }
         let mut round =
             Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
+        self.announce_removal_of(core, &round.target().key);
         if let TaskKind::Lock(_) = round.tasks[0].kind {
             return self.grant_lock(core, answers, round, None, fetched);
         }

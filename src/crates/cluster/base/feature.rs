@@ -73,6 +73,8 @@ pub enum Feature {
     ConditionalAccepts,
     /// Links carry the markers of a backup's cut, and members keep their views of it.
     Cuts,
+    /// The message of an `expired` event has an id, so that several nodes may announce one expiry.
+    ExpiryIds,
 }
 
 impl Feature {
@@ -107,7 +109,8 @@ impl Feature {
             | Self::PromiseReports
             | Self::WriteBatches
             | Self::ConditionalAccepts
-            | Self::Cuts => 11,
+            | Self::Cuts
+            | Self::ExpiryIds => 11,
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::shard::execution::batch::Missing;
 use crate::shard::execution::deferred::has_versions;
 use crate::shard::execution::own_writes::OwnWrites;
 use crate::shard::execution::protocol_requests::quorum;
+use crate::shard::execution::removals::{announces_met_expiries, recent_expiry_ms};
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::transaction::CleanupWaiter;
 use crate::shard::execution::write_set::WriteSet;
@@ -91,7 +92,15 @@ pub(super) fn may_run_on(
     hash: u128,
     object: &ReadObject<'_>,
 ) -> bool {
-    own_writes.last_unflushed(core, client, hash).is_none_or(|own| object.covers(own.dot)) && is_self_contained(object)
+    own_writes.last_unflushed(core, client, hash).is_none_or(|own| object.covers(own.dot))
+        && is_self_contained(object)
+        && !has_expiry_to_announce(core, object)
+}
+
+/// Only a majority's object proves an expiry (rule K2).
+#[inline(always)]
+fn has_expiry_to_announce(core: &Core, object: &ReadObject<'_>) -> bool {
+    announces_met_expiries(core) && recent_expiry_ms(object).is_some()
 }
 
 impl<D: Disk> Execution<D> {
@@ -121,7 +130,7 @@ impl<D: Disk> Execution<D> {
         let unflushed = without_flushed(resolved.as_ref().map_or(&bytes, |(image, _)| image), core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
         let is_usable = if is_cleanup {
-            resolved.is_some() && needs_no_merge(&object)
+            resolved.is_some() && needs_no_merge(&object) && !has_expiry_to_announce(core, &object)
         } else {
             may_run_on(core, &self.own_writes, target.options.client, hash, &object)
         };

@@ -520,6 +520,7 @@ impl<D: Disk> Execution<D> {
 
     /// Commits the transactions that have ended, and returns the others to the scheduler.
     fn commit_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        self.announce_met_removals(core);
         let granted = &batch.attempt.granted;
         if granted.spans_join(core) || granted.has_expired_key() && !batch.tolerates_races(core) {
             self.transactions.unlock_all(core, &mut batch, Phase::Committing);

@@ -72,6 +72,8 @@ pub fn check<'a>(
         if !named.iter().all(|partition| owned.contains(&partition.into())) {
             return Err(NOT_HERE);
         }
+    } else if row.command() == Some(Command::Publish) && args.len() == 4 {
+        // The last argument is the id of a keyspace event.
     } else if !row.check_arity(args.len()) {
         return Err("ERR another node sent a command with a wrong number of arguments");
     }

@@ -19,6 +19,7 @@ use crate::shard::execution::batch::Missing;
 use crate::shard::execution::engine_key::EngineKey;
 use crate::shard::execution::owned_key::locate;
 use crate::shard::execution::paxos::Round;
+use crate::shard::execution::removals::announces_met_expiries;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::BatchState;
@@ -44,6 +45,8 @@ pub(in crate::shard::execution::transaction) struct Lender<'a, D: Disk> {
     map: CoreMap,
     paging: Paging,
     has_tracking_clients: bool,
+    has_events: bool,
+    pub(super) announces_expiries: bool,
 }
 
 impl<D: Disk> Execution<D> {
@@ -55,6 +58,8 @@ impl<D: Disk> Execution<D> {
             map: core.map.clone(),
             paging: paging(core),
             has_tracking_clients: core.node.tracking.clients.get() > 0,
+            has_events: core.collections.events.is_on(),
+            announces_expiries: announces_met_expiries(core),
         }
     }
 }
@@ -89,6 +94,9 @@ impl<D: Disk> Lender<'_, D> {
         let target = Target { key: *key, options, policy: self.cluster.keyspaces.policy(key.bytes) };
         let tasks = [Task::internal(target, TaskKind::Lock(batch))].into();
         let (held, grant) = if is_standalone {
+            if self.has_events {
+                self.execution.meet_removal(key, self.now.unix_ms);
+            }
             let round = Round::new(key.hash, tasks, CommitMode::Local);
             let grant = self.try_copy_key(&round.tasks[0], None)?;
             (HeldLock::new(batch, round, &grant), grant)

@@ -22,6 +22,7 @@ use crate::commands::transaction::{KeyResult, KeyUse};
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::paxos::{Round, allows_own_copy, needs_no_merge};
+use crate::shard::execution::removals::recent_expiry_ms;
 use crate::shard::execution::task::{CommitMode, Task};
 use crate::shard::execution::transaction::BatchRef;
 
@@ -95,6 +96,10 @@ impl<D: Disk> Lender<'_, D> {
         let own_write = self.execution.own_writes.last(target.options.client, hash);
         let has_own_write = own_write.is_none_or(|own| own.dot.clock <= dead || object.covers(own.dot));
         if !has_own_write || !needs_no_merge(&object) || target.key.bytes.len() + bytes.len() > IMAGE_BYTES_MAX {
+            return Err(tasks);
+        }
+        // Only a majority's object proves an expiry.
+        if self.announces_expiries && recent_expiry_ms(&object).is_some() {
             return Err(tasks);
         }
         let is_chosen = known.is_chosen() || bugs::UNCHOSEN_COPY_READ.is_on();

@@ -204,16 +204,38 @@ fn each_expiry_is_announced_once() {
     check_expiry::<3>();
 }
 
-#[test]
-fn an_expiry_precedes_the_write_that_meets_it() {
-    let (mut world, [client]) = cluster::<1>(1);
-    let subscriber = listen(&mut world, 0, "x$");
-    for _ in 0..5 {
-        world.say(client, "SET k 1 PX 10");
-        world.run_for(12 * MILLISECOND);
-        world.ask(client, "INCR k");
-        assert_eq!(heard(&mut world, subscriber), ["set k", "expired k", "incrby k"]);
+fn check_expiry_before_write<const NODES: usize>() {
+    let (mut world, clients) = cluster::<NODES>(2);
+    let subscribers = [0, NODES - 1].map(|node| listen(&mut world, node, "x$"));
+    world.run_for(SECOND);
+    let writes = [
+        ("INCR k", "incrby k"),
+        ("SET k 2", "set k"),
+        ("SET k 2 NX", "set k"),
+        ("EVAL <calls> 2 other k GET,other INCR,k", "incrby k"),
+        ("EVAL <calls> 0 INCR,k", "incrby k"),
+    ];
+    // After the longer pause a replica has announced the expiry already.
+    for pause in [12 * MILLISECOND, 400 * MILLISECOND] {
+        for (client, (write, event)) in clients.into_iter().flat_map(|client| writes.map(|write| (client, write))) {
+            world.say(client, "SET k 1 PX 10");
+            world.run_for(pause);
+            world.receive(client, 1);
+            world.ask(client, write);
+            world.run_for(300 * MILLISECOND);
+            for subscriber in subscribers {
+                assert_eq!(heard(&mut world, subscriber), ["set k", "expired k", event], "{write} after {pause}");
+            }
+        }
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_expiry_is_announced_once_and_before_the_write_that_meets_it() {
+    check_expiry_before_write::<1>();
+    check_expiry_before_write::<3>();
+    check_expiry_before_write::<5>();
 }
 
 #[test]
