@@ -80,6 +80,9 @@ pub(crate) const READS_VALIDATED_BEFORE_INTENTS: Bug = Bug::new("reads-validated
 /// A batch does not notice a SET that has replaced one of its intents before another was chosen.
 pub(crate) const WRITES_NOT_VALIDATED: Bug = Bug::new("writes-not-validated");
 
+/// A batch never holds a key that it has written again without a change, so the writers of that key starve it.
+pub(crate) const REWRITE_ENDS_LOCK: Bug = Bug::new("rewrite-ends-lock");
+
 /// The validation of an absent key counts although a value may have come and gone without a trace.
 pub(crate) const LATE_VALIDATION_COUNTS: Bug = Bug::new("late-validation-counts");
 
@@ -93,6 +96,7 @@ const ALL: &[Bug] = &[
     OPTIMISTIC_LOCK_NOT_CHECKED,
     READS_VALIDATED_BEFORE_INTENTS,
     WRITES_NOT_VALIDATED,
+    REWRITE_ENDS_LOCK,
     LATE_VALIDATION_COUNTS,
     UNCHOSEN_COPY_READ,
     EXPIRED_COPY_READ,

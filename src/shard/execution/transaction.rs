@@ -252,7 +252,7 @@ impl<D: Disk> Execution<D> {
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
             Message::Local(message) => self.on_local_message(core, answers, message),
-            Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
+            Message::Prepare { hash, request } => self.on_prepare(core, hash, request),
             Message::Validate { hash, is_final } => self.on_validate(core, hash, is_final),
             Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),

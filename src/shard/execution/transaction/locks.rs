@@ -45,6 +45,7 @@ use crate::shard::execution::tracking::ReadVersion;
 use crate::shard::execution::trees::{FetchAccount, TreeSource};
 use crate::shard::execution::{Answers, Execution, Fetched};
 pub(super) use granted_keys::GrantedKeys;
+pub(super) use intents::PrepareRequest;
 use intents::Voting;
 pub(super) use lender::LockTerms;
 use own_copy::AllowedUses;
@@ -168,7 +169,7 @@ pub(super) enum Held {
     NoLonger,
     /// Its key is as the batch has read it.
     Unwritten,
-    /// Its key has a new version with the same value.
+    /// Its key is known to have that value only from this vote on, because it was written or read again.
     Rewritten,
     /// Its key may have an intent, so the participant awaits the decision.
     WithIntent,
@@ -183,6 +184,10 @@ struct HeldLock {
     object: Vec<u8>,
     reach: Reach,
     read_ms: u64,
+    /// The GC horizon at that read. A replica may still have older versions that were replaced.
+    floor: Clock,
+    /// It is an optimistic lock that has read its key a second time.
+    is_relocked: bool,
     voting: Option<Voting>,
     /// The dot of its intent or rewrite, once that is chosen.
     written: Option<Dot>,
@@ -215,6 +220,8 @@ impl HeldLock {
             object: Vec::new(),
             reach: Reach::Owners,
             read_ms,
+            floor: Clock::ZERO,
+            is_relocked: false,
             voting: None,
             kind: LockKind::Leased,
             written: None,
@@ -442,6 +449,7 @@ impl<D: Disk> Execution<D> {
         if let Some((object, reach)) = prepared {
             held.object = object.encoded().to_vec();
             held.reach = reach;
+            held.floor = self.engine().floor(held.round.target().key.partition);
             held.renewed_us = core.now_us();
             let is_optimistic = self.transactions.locks.requested(hash, batch) == LockKind::Optimistic;
             if is_optimistic && optimistic::is_possible(core, &grant, &object) {

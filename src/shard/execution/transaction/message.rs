@@ -12,10 +12,10 @@ use annulus_cluster::transaction::decision::{Decision, Outcome};
 use annulus_object::value::transaction::BatchId;
 
 use super::local_commit::LocalMessage;
-use super::locks::{Grant, LockRequest, Vote};
+use super::locks::{Grant, LockRequest, PrepareRequest, Vote};
 use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
-use crate::commands::transaction::{Finding, KeyResult, Refusal, Transaction};
+use crate::commands::transaction::{Finding, Refusal, Transaction};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::execution::owned_key::OwnedKey;
 
@@ -43,8 +43,7 @@ pub(super) enum Message {
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
     Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },
     Local(LocalMessage),
-    /// A batch without changes has no id.
-    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult> },
+    Prepare { hash: u128, request: Box<PrepareRequest> },
     /// A validation that `is_final` ends the lock of a key without an intent.
     Validate { hash: u128, is_final: bool },
     Voted { number: u64, hash: u128, vote: Vote },

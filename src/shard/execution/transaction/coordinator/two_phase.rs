@@ -69,7 +69,7 @@ impl Transactions {
         match votes.id {
             _ if votes.is_waiting() => {}
             _ if votes.veto.is_some() => return self.decide(core, batch, Decision::Aborted),
-            Some(id) if !votes.intents().is_empty() => {
+            Some(id) if votes.needs_entry() => {
                 let keys = votes.intents().iter().map(|hash| keys[hash].name.to_vec()).collect();
                 let commit = RecordChange::Commit { number: batch.number, keys };
                 self.records.request(core, id, commit);
@@ -94,12 +94,13 @@ impl Transactions {
     fn decide(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, decision: Decision) {
         let votes = votes_of(&mut batch.phase);
         if let Some(id) = votes.id {
+            let decision = if votes.needs_entry() { decision } else { Decision::Aborted };
             self.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
             let is_large = is_large(votes.intents().len());
             for key in votes.intents().iter().map(|hash| batch.attempt.keys[hash].borrow()) {
                 self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision, is_large });
             }
-            if decision == Decision::Committed && !votes.intents().is_empty() {
+            if decision == Decision::Committed {
                 let keys = votes.intents().len();
                 let memory = batch.memory.close();
                 self.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
@@ -138,7 +139,9 @@ impl Transactions {
         }
         let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
         let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
-        let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
+        let skips_intent = mutated(Mutation::LoneWriteSkipsIntent);
+        let holds_rewrites = batch.aborts > 0 && keys.len() > 1 && !skips_intent;
+        let needs_id = holds_rewrites || written().count() > usize::from(skips_intent);
         let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.granted.highest()));
         if is_large(written().count()) {
             self.records.leave_record();
@@ -149,6 +152,7 @@ impl Transactions {
         let watched = watched_names(&batch);
         let results = keys.into_iter().map(|(key, result)| (key.hash, result));
         let mut votes = Votes::new(core, id, results, &watched, batch.attempt.granted.has_unleased_lock());
+        votes.holds_rewrites = holds_rewrites;
         votes.veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
         batch.phase = Phase::Voting(Box::new(votes));
         batch.trace(core, "prepare");

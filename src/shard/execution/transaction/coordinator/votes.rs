@@ -20,7 +20,7 @@ use crate::bugs;
 use crate::commands::transaction::{KeyResult, KeyUse};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::transaction::locks::{Held, Vote};
+use crate::shard::execution::transaction::locks::{Held, PrepareRequest, Vote};
 use crate::shard::execution::transaction::message::Message;
 use crate::shard::execution::watches::GAP_US;
 
@@ -65,6 +65,9 @@ impl Instant {
 pub(super) struct Votes {
     pub(super) id: Option<BatchId>,
     pub(super) veto: Option<Veto>,
+    /// See [`PrepareRequest::holds_rewrites`].
+    pub(super) holds_rewrites: bool,
+    has_changes: bool,
     step: Step,
     in_flight: usize,
     /// The keys that this step has yet to prepare, and those that wait for `PrepareWatched`.
@@ -95,6 +98,7 @@ impl Votes {
     ) -> Self {
         let mut unprepared: Vec<_> = results.collect();
         let has_several_keys = unprepared.len() > 1;
+        let has_changes = unprepared.iter().any(|(_, result)| result.usage == KeyUse::Written);
         let is_watched = |(_, result): &mut (u128, KeyResult)| watched_names.contains(&result.name[..]);
         let mut postponed: Vec<_> = unprepared.extract_if(.., is_watched).collect();
         let watched = postponed.iter().map(|(hash, _)| *hash).collect();
@@ -104,6 +108,8 @@ impl Votes {
         Self {
             id,
             veto: None,
+            holds_rewrites: false,
+            has_changes,
             step: Step::Prepare,
             in_flight: 0,
             unprepared,
@@ -123,6 +129,11 @@ impl Votes {
     /// The keys that may have an intent.
     pub(super) fn intents(&self) -> &[u128] {
         &self.intents
+    }
+
+    /// Whether the batch needs an entry in a commit record. Intents that only hold their keys are rolled back.
+    pub(super) fn needs_entry(&self) -> bool {
+        self.has_changes && !self.intents.is_empty()
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -179,7 +190,8 @@ impl Votes {
 
     fn next_request(&mut self) -> Option<(u128, Message)> {
         if let Some((hash, result)) = self.unprepared.pop() {
-            return Some((hash, Message::Prepare { id: self.id, hash, result: Box::new(result) }));
+            let request = Box::new(PrepareRequest { id: self.id, result, holds_rewrites: self.holds_rewrites });
+            return Some((hash, Message::Prepare { hash, request }));
         }
         // Absent keys cannot wait for long, so the intents come last.
         let hash = self.unvalidated.pop().or_else(|| {

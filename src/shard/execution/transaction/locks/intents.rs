@@ -16,6 +16,7 @@ use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
 
 use super::{Held, HeldLock, LockKind, Vote};
+use crate::bugs;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::transaction::KeyResult;
@@ -35,6 +36,15 @@ use crate::shard::execution::transaction::message::Message;
 use crate::shard::execution::transaction::outcomes::outcome_of;
 use crate::shard::execution::transaction::{CleanupWaiter, TransactionRequest};
 use crate::shard::execution::write_set::WriteSet;
+
+pub(in crate::shard::execution::transaction) struct PrepareRequest {
+    /// A batch that writes no intent has none.
+    pub(in crate::shard::execution::transaction) id: Option<BatchId>,
+    pub(in crate::shard::execution::transaction) result: KeyResult,
+    /// A rewrite ends a lease, so the writers of a busy key could fail each validation. With this, a leased key gets an intent
+    /// with two equal images instead, for which they wait (rule TX3).
+    pub(in crate::shard::execution::transaction) holds_rewrites: bool,
+}
 
 /// A participant's intent.
 pub(super) struct Voting {
@@ -82,30 +92,23 @@ impl<D: Disk> Execution<D> {
     pub(in crate::shard::execution::transaction) fn on_prepare(
         &mut self,
         core: &mut Core,
-        id: Option<BatchId>,
         hash: u128,
-        result: KeyResult,
+        request: Box<PrepareRequest>,
     ) {
         let held = self.transactions.locks.take(hash);
-        if held.kind == LockKind::Optimistic && held.may_write(&result) {
-            self.relock(core, *held, id, result);
+        if held.kind == LockKind::Optimistic && held.may_write(&request.result) {
+            self.relock(core, *held, request);
         } else {
-            self.prepare_key(core, held, id, result);
+            self.prepare_key(core, held, *request);
         }
     }
 
     /// Sends the write of a key that needs one. Any other key votes at once.
-    pub(super) fn prepare_key(
-        &mut self,
-        core: &mut Core,
-        mut held: Box<HeldLock>,
-        id: Option<BatchId>,
-        result: KeyResult,
-    ) {
+    pub(super) fn prepare_key(&mut self, core: &mut Core, mut held: Box<HeldLock>, request: PrepareRequest) {
         let bytes = std::mem::take(&mut held.object);
         let object = ReadObject::new(&bytes, held.read_ms);
         let folded = Folded::of(&object, held.read_ms);
-        let vote = self.write_key(core, &mut held, object.with(folded.as_ref()), id, result);
+        let vote = self.write_key(core, &mut held, object.with(folded.as_ref()), request);
         held.object = bytes;
         match vote {
             Some(vote) => self.vote(core, held, vote, false),
@@ -119,8 +122,7 @@ impl<D: Disk> Execution<D> {
         core: &mut Core,
         held: &mut HeldLock,
         object: ReadObject<'_>,
-        id: Option<BatchId>,
-        mut result: KeyResult,
+        PrepareRequest { id, mut result, holds_rewrites }: PrepareRequest,
     ) -> Option<Vote> {
         let writers = std::mem::take(&mut result.writers);
         let is_chosen = held.is_chosen(&object);
@@ -147,6 +149,13 @@ impl<D: Disk> Execution<D> {
             object.rewrite_keeping_siblings()
         };
         let keeps_siblings = sparing.is_some();
+        let is_held_rewrite =
+            after.is_none() && holds_rewrites && *kind == LockKind::Leased && !bugs::REWRITE_ENDS_LOCK.is_on();
+        let replaces = match &sparing {
+            Some(sparing) if is_held_rewrite => sparing.clone(),
+            _ => object.context_to_replace(),
+        };
+        let after = after.or(is_held_rewrite.then_some(before));
         let context = sparing.unwrap_or_else(|| object.context_after_prepare(core.cluster.has_promise_reports()));
         let basis = match kind {
             LockKind::OwnCopy => Basis::OwnCopy(object.latest()),
@@ -159,7 +168,7 @@ impl<D: Disk> Execution<D> {
             self.write_under_lock(core, round, basis, after.unwrap_or(before), &context);
             return None;
         };
-        let mut intent = Intent::new(id, round.target().key.bytes, object.context_to_replace(), before, after).encode();
+        let mut intent = Intent::new(id, round.target().key.bytes, replaces, before, after).encode();
         if round.precedes_checkpoint(&object) {
             value::set_stable(&mut intent);
         }
@@ -263,6 +272,7 @@ impl<D: Disk> Execution<D> {
             _ if lock.voting.is_some() => Held::WithIntent,
             _ if is_final || vote.failure.is_some() => Held::NoLonger,
             Some(_) => Held::Rewritten,
+            None if lock.is_relocked => Held::Rewritten,
             None => Held::Unwritten,
         };
         let has_unread = vote.has_unread && !lock.has_unread;

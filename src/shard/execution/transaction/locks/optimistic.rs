@@ -8,9 +8,8 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
-use annulus_object::value::transaction::BatchId;
 
-use super::intents::deletes_nothing;
+use super::intents::{PrepareRequest, deletes_nothing};
 use super::{Grant, HeldLock, LockKind, Locks, Vote};
 use crate::bugs;
 use crate::commands::draft::Change;
@@ -30,7 +29,7 @@ pub(super) struct Relock {
     object: Vec<u8>,
     read_ms: u64,
     /// `None` once the key has vetoed.
-    request: Option<(Option<BatchId>, KeyResult)>,
+    request: Option<Box<PrepareRequest>>,
     /// It vetoes at this time. A batch that votes cannot yield its locks, so it may be part of a deadlock.
     deadline_us: u64,
 }
@@ -106,11 +105,11 @@ impl Transactions {
 
 impl<D: Disk> Execution<D> {
     /// Begins the second prepare of an optimistic lock. It stays first in its key's queue.
-    pub(super) fn relock(&mut self, core: &Core, held: HeldLock, id: Option<BatchId>, result: KeyResult) {
+    pub(super) fn relock(&mut self, core: &Core, held: HeldLock, request: Box<PrepareRequest>) {
         let HeldLock { batch, round, object, read_ms, .. } = held;
         let hash = round.hash;
         let deadline_us = core.now_us() + core.timeout_us() / 2;
-        let relock = Relock { batch, object, read_ms, request: Some((id, result)), deadline_us };
+        let relock = Relock { batch, object, read_ms, request: Some(request), deadline_us };
         assert!(self.transactions.locks.relocks.insert(hash, relock).is_none(), "one batch holds a key");
         self.tasks.restart(round);
         self.tasks.retry(hash, Default::default());
@@ -126,17 +125,21 @@ impl<D: Disk> Execution<D> {
     ) {
         let (object, reach) = prepared;
         let hash = round.hash;
-        let is_valid =
-            relock.request.as_ref().is_some_and(|(_, result)| relock.is_valid_on(&object, result, core.now.unix_ms));
+        let is_valid = relock
+            .request
+            .as_ref()
+            .is_some_and(|request| relock.is_valid_on(&object, &request.result, core.now.unix_ms));
         let held = HeldLock {
             object: object.encoded().to_vec(),
             reach,
             kind: LockKind::Optimistic,
+            floor: self.engine().floor(round.target().key.partition),
+            is_relocked: true,
             ..HeldLock::of_round(relock.batch, round, relock.read_ms)
         };
-        if is_valid && let Some((id, result)) = relock.request.take() {
+        if is_valid && let Some(request) = relock.request.take() {
             self.tasks.of(hash).enter(BatchState::Locked);
-            self.prepare_key(core, Box::new(held), id, result);
+            self.prepare_key(core, Box::new(held), *request);
         } else {
             self.end_lock(core, &held);
             self.transactions.veto_relock(hash, relock, Failure::Busy);

@@ -116,6 +116,7 @@ impl<D: Disk> Lender<'_, D> {
         round.intent = intent;
         let mut held = HeldLock::new(batch, round, &grant);
         held.object = bytes;
+        held.floor = self.execution.engine().floor(held.round.target().key.partition);
         held.reach = if needs_no_write { Reach::Owners } else { Reach::Nodes };
         Ok((held, grant))
     }

@@ -91,12 +91,16 @@ impl<D: Disk> Execution<D> {
     fn compare(&self, core: &Core, held: &HeldLock, current: &ReadObject<'_>) -> Vote {
         let partition = held.round.target().key.partition;
         let eviction_horizon = self.engine().eviction_horizon(partition);
-        let settled = self.engine().floor(partition).max(eviction_horizon).max(core.cluster.view.dead);
+        let settled = held.floor.max(eviction_horizon).max(core.cluster.view.dead);
         let read = ReadObject::new(&held.object, held.read_ms);
         let is_known = |dot: Dot| Some(dot) == held.written || read.covers(dot) || dot.clock <= settled;
         if current.siblings().all(|sibling| is_known(sibling.dot)) {
-            // The successor of a value is not purged before that value would have expired.
-            let rests_on_absence = held.voting.is_none() && read.visible().is_none();
+            // The successor of a value is purged only with that value's expiry, or at the GC horizon.
+            let is_gone = current.latest().is_none();
+            if is_gone && read.visible().is_some_and(|shown| shown.is_live(core.now.unix_ms)) {
+                return Vote::veto(Failure::Busy);
+            }
+            let rests_on_absence = held.voting.is_none() && (is_gone || read.visible().is_none());
             let has_unread = rests_on_absence && may_cover_writes_since(eviction_horizon, held.read_ms);
             return Vote { has_unread, rests_on_absence, ..Vote::default() };
         }

@@ -6,6 +6,7 @@ use annulus_cluster::base::mutation::Mutation;
 use super::Subject::{Record, X, Y};
 use super::{AUDIT, Stage, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::tests::interception::Envelope;
 use crate::nodes::tests::interception::MessageKind::{Accept, AcceptIntent, Prepare, Replicate};
 
 /// A stage on which node 0 has just written both keys with leases, and goes on with its own copies.
@@ -142,6 +143,40 @@ fn an_unanswered_commit_takes_effect_once() {
         stage.world.lose_held();
         stage.receive(client, 1)
     });
+}
+
+/// Only node 2 learns that its increments are chosen, so each attempt has to write `$x` again.
+#[test]
+#[ignore = "slow"]
+fn a_slow_batch_that_reads_a_busy_counter_commits() {
+    let reply = || {
+        let mut stage = Stage::new([1, 1]);
+        let is_slow = |subject, it: Envelope| subject == Y && it.kind == AcceptIntent && it.from == 0;
+        let mut increments = Vec::new();
+        let client = stage.world.client(0, 0);
+        for round in 0..3000 {
+            if round % 50 == 0 {
+                stage.world.deliver_held();
+                stage.hold(is_slow);
+            }
+            if round == 50 {
+                stage
+                    .world
+                    .say(client, &format!("EVAL <calls> 2 {0} {1} STRLEN,{0} INCR,{1}", stage.keys[0], stage.keys[1]));
+            }
+            if increments.last().is_none_or(|last| !stage.world.replies(*last).is_empty()) {
+                increments.push(stage.begin(2, "INCR $x"));
+            }
+            stage.world.run_for(MILLISECOND);
+            if let Some(reply) = stage.world.replies(client).pop() {
+                return (round < 300, reply.ends_with(":11"));
+            }
+        }
+        (false, false)
+    };
+    assert_eq!(reply(), (true, true));
+    let _on = annulus::deliberate_bug("rewrite-ends-lock").unwrap().switch_on();
+    assert_ne!(reply(), (true, true));
 }
 
 #[test]
