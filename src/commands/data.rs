@@ -57,7 +57,11 @@ pub(crate) fn version_of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now
         Some(root) => [root.version as u64, root.tree.0 as u64],
         None => [sibling.dot.clock.raw(), sibling.dot.actor.raw()],
     };
-    siblings.filter(|sibling| sibling.is_live(now_ms)).flat_map(numbers).flat_map(u64::to_be_bytes).collect()
+    let mut version = Version::new();
+    for sibling in siblings.filter(|sibling| sibling.is_live(now_ms)) {
+        version.extend_from_slice(numbers(sibling).map(u64::to_be_bytes).as_flattened());
+    }
+    version
 }
 
 /// Whether an expiry (0 = never) has come.

@@ -408,6 +408,9 @@ impl Source for ReadObject<'_> {
     }
 
     fn rivals(&mut self) -> Result<SiblingValues, Stop> {
+        if self.shows_only_sibling() {
+            return Ok(SiblingValues::default());
+        }
         Ok(rivals_among(self.siblings(), self.shown, self.now_ms))
     }
 }

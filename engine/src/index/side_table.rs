@@ -372,7 +372,7 @@ impl SideTable {
         });
         if extra.ends_at_ms == PINNED_MS || extra.siblings.iter().any(|version| version.ends_at_ms == PINNED_MS) {
             self.pinned.insert(PinnedKey { partition, hash });
-        } else {
+        } else if self.table(partition).get(hash).is_some() {
             self.unpin(partition, hash);
         }
         let slot = Packed::new(hash, &extra, details);

@@ -32,6 +32,8 @@ use crate::base::prefetch::prefetch;
 pub(crate) trait Slot: Copy {
     /// A slot that holds nothing.
     const EMPTY: Self;
+    /// Whether the smallest table keeps its memory when its last slot is removed, because further ones come and go.
+    const KEEPS_SMALLEST_TABLE: bool = false;
     /// Whether the slot holds nothing.
     fn is_empty(&self) -> bool;
     /// The upper 64 bits of the hash.
@@ -66,7 +68,7 @@ const BORDER_MAX: u64 = 1 << 32;
 
 type Chunk<S> = [S; CHUNK_SLOTS];
 
-/// A hash table of one partition. Empty tables own no memory.
+/// A hash table of one partition. Empty tables own no memory, except by [`Slot::KEEPS_SMALLEST_TABLE`].
 pub(crate) struct Table<S> {
     chunks: Vec<Box<Chunk<S>>>,
     /// Number of home positions for hashes below the border, and for the others. The two differ only during a resize.
@@ -216,6 +218,9 @@ impl<S: Slot> Table<S> {
         self.close(index, index + displaced);
         self.len -= 1;
         debug_assert!(self.find(hash).is_err(), "a hash has one slot");
+        if S::KEEPS_SMALLEST_TABLE && self.chunks.len() == 1 && self.level == 0 {
+            return Some(removed);
+        }
         if self.slots() <= LAST_SLOTS || self.len.is_multiple_of(SHRINK_LOOK_KEYS) {
             self.maybe_shrink();
         }

@@ -27,7 +27,7 @@ impl<'a> ReadObject<'a> {
     pub(crate) fn rewrite_keeping_siblings(&self) -> (Write<'a>, Option<Context>) {
         let write = self.latest().map_or(NO_VALUE, |_| self.rewrite_with_birth());
         let Some(shown) = self.shown else { return (write, None) };
-        if !self.has_rivals() || self.is_folded() {
+        if self.shows_only_sibling() || !self.has_rivals() || self.is_folded() {
             return (write, None);
         }
         // An older value must not outlast a SET that expires (rule S16).
@@ -93,7 +93,7 @@ impl<'a> ReadObject<'a> {
 
     /// Whether a client has yet to merge its siblings (rule S22).
     pub(crate) fn awaits_merge(&self) -> bool {
-        rivals_among(self.siblings(), self.shown, self.now_ms).awaits_merge
+        !self.shows_only_sibling() && rivals_among(self.siblings(), self.shown, self.now_ms).awaits_merge
     }
 
     fn plain_values(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {

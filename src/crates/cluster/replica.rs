@@ -145,6 +145,8 @@ impl Replica {
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
             Some(_) => Left::Object(object.bytes()),
+            // A conditional accept is above the GC horizon, and replaces this replica's only version.
+            None if base.is_some() => Left::Object(object.bytes()),
             None => admit(context, key, object, &mut rest),
         };
         let is_checked = target.is_none() && base.is_none() && context.routes.reports_conflicts_to(request.from());

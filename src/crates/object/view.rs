@@ -535,6 +535,8 @@ pub fn encode_object<'a>(context: &Context, siblings: impl IntoIterator<Item = S
 #[inline(never)]
 pub fn encode_single(context: &Context, only: SiblingRef<'_>, out: &mut Vec<u8>) {
     assert!(context.covers(only.dot), "siblings are in context");
+    // Beside its fixed fields a sibling may have a value dot and a purge time.
+    out.reserve(1 + context.encoded_bytes() + 4 + SIBLING_BYTES_MIN + 24 + only.value.map_or(0, <[u8]>::len));
     out.push(format_of(&only));
     context.encode(out);
     out.extend_from_slice(&1_u32.to_le_bytes());

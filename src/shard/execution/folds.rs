@@ -27,6 +27,8 @@ const NOTED_MAX: usize = 1 << 16;
 const IN_FLIGHT_MAX: usize = 64;
 /// The pause between two scans.
 const SCAN_PAUSE_US: u64 = 5_000_000;
+/// The scan leaves a younger intent to its coordinator, whose next batch on that key a round of another node would abort.
+const INTENT_AGE_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Folds {
@@ -149,8 +151,11 @@ impl<D: Disk> Execution<D> {
         if !core.cluster.has_acceptors(key.partition) {
             return;
         }
-        if Intent::is_in(&bytes) {
-            return self.transactions.sweep_intent(&key);
+        if let Some((dot, _)) = Intent::find(&bytes) {
+            if dot.clock.unix_ms().abs_diff(core.now.unix_ms) >= INTENT_AGE_MS {
+                self.transactions.sweep_intent(&key);
+            }
+            return;
         }
         let bytes = without_removed(&bytes, self.engine().eviction_horizon(key.partition), core.cluster.view.dead);
         let object = ReadObject::new(&bytes, core.now.unix_ms);

@@ -42,7 +42,7 @@ use annulus_object::{Context, Dot, Write};
 
 use self::lone_write::Attempt;
 pub(super) use self::lone_write::LoneWrite;
-pub(super) use self::own_copy::{allows_own_copy, is_self_contained, needs_no_merge};
+pub(super) use self::own_copy::{allows_own_copy, has_expiry_to_announce, is_self_contained, needs_no_merge};
 pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
@@ -564,7 +564,7 @@ impl TaskQueues {
     }
 
     #[cold]
-    fn purge_beside(&mut self, target: Target<'_>) {
+    pub(super) fn purge_beside(&mut self, target: Target<'_>) {
         if !mutated(Mutation::ReplacedValueStays) {
             self.push(Task::internal(target, TaskKind::Purge));
         }

@@ -75,6 +75,8 @@ pub(super) enum TransactionRequest {
     Renewal(u128),
     /// The read that validates it without a lease.
     Check { hash: u128, is_final: bool },
+    /// The conditional accept that replaces the intent of this key.
+    Cleanup(u128),
     /// The prepare or the accept of this partition's commit record.
     CommitRecord(u16),
 }
@@ -223,7 +225,7 @@ impl<D: Disk> Execution<D> {
             }
             self.advance_batches(core);
         }
-        self.transactions.begin_cleanups(core, &mut self.tasks);
+        self.begin_cleanups(core);
         self.begin_record_rounds(core);
         self.transactions.update_gate(core, self.store.engine());
         self.transactions.is_active = self.transactions.has_work();
@@ -278,6 +280,7 @@ impl<D: Disk> Execution<D> {
             TransactionRequest::Write(hash) => self.on_write_answer(core, hash, answer, effects),
             TransactionRequest::Renewal(hash) => self.on_renewal_answer(core, hash, answer),
             TransactionRequest::Check { hash, is_final } => self.on_check_answer(core, hash, is_final, answer, effects),
+            TransactionRequest::Cleanup(hash) => self.on_lone_cleanup_answer(core, hash, answer),
             TransactionRequest::CommitRecord(partition) => {
                 self.on_record_answer(core, partition, token, answer, effects)
             }

@@ -83,6 +83,8 @@ impl Packed {
 
 impl Slot for Packed {
     const EMPTY: Packed = Packed([0; 3]);
+    /// Each intent of a transaction has a row for a few milliseconds.
+    const KEEPS_SMALLEST_TABLE: bool = true;
 
     #[inline]
     fn is_empty(&self) -> bool {

@@ -384,7 +384,7 @@ pub(crate) fn compose(
 }
 
 /// As [`compose`], for a conditional accept. Its context is that of this node's only version, which it replaces. So a value
-/// that never expires needs no lookup, and has no purge time.
+/// that never expires needs no lookup, and has no purge time unless it is pinned.
 #[inline]
 pub(crate) fn compose_successor(
     context: &mut EventContext<'_>,
@@ -399,11 +399,11 @@ pub(crate) fn compose_successor(
     };
     let seen = write.context.expect("a client writes what it has read");
     let Write { value, expires_at_ms, value_dot } = write.wanted;
+    let pinned_ms = retention::purge_time_of(&write.wanted);
     let is_lasting = value.is_some()
         && expires_at_ms == 0
         && value_dot != Some(Write::VERSIONED)
-        && retention::purge_time_of(&write.wanted).is_none()
-        && !context.policy(write.key.bytes).is_lww();
+        && (pinned_ms.is_some() || !context.policy(write.key.bytes).is_lww());
     if !is_lasting || write.own.is_some() || seen.entries().len() >= CONTEXT_ENTRIES_MAX {
         return compose_any(context, object);
     }
@@ -413,7 +413,11 @@ pub(crate) fn compose_successor(
     merged.insert(dot);
     let value_dot = value_dot.filter(|made| dot.may_touch(*made));
     object.clear();
-    encode_single(&merged, SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms: 0 }, object);
+    encode_single(
+        &merged,
+        SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms: pinned_ms.unwrap_or(0) },
+        object,
+    );
     let composed = Composed { dot, is_alone: true, beside: None, acknowledge_by: None };
     debug_assert!(
         is_any_on() || {

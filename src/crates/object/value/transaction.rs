@@ -25,7 +25,7 @@ use super::{BODY_AT, COMMIT_RECORD_TYPE, INTENT_TYPE, MARKER, ONLY_REMOVED, TYPE
 use crate::database::MARK;
 use crate::mutation::{Mutation, mutated};
 use crate::view::FORMAT_ENDS;
-use crate::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, retention};
+use crate::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, encode_single, lww, retention};
 
 const NAME_KIND: u8 = 0x82;
 const HAS_VALUE: u8 = 1;
@@ -195,6 +195,12 @@ impl<'a> Intent<'a> {
     pub fn resolve(&self, object: &[u8], dot: Dot, image: Image) -> Vec<u8> {
         let view = ObjectView::checked_before(object);
         let mut context = view.context().to_context();
+        let mut resolved = Vec::new();
+        // Nearly always the intent is alone, and has replaced all that its batch has read.
+        if image == Image::After && view.siblings().len() == 1 && context.includes(&self.replaces) {
+            encode_single(&context, version_of(self.after, dot), &mut resolved);
+            return resolved;
+        }
         let mut siblings: Vec<_> = view.siblings().filter(|sibling| sibling.dot != dot).collect();
         let mut own = version_of(self.image(image), dot);
         match image {
@@ -221,7 +227,6 @@ impl<'a> Intent<'a> {
         for sibling in &siblings {
             context.insert(sibling.dot);
         }
-        let mut resolved = Vec::new();
         encode_object(&context, siblings, &mut resolved);
         resolved
     }

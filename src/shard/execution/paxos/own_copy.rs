@@ -3,7 +3,7 @@
 //!
 //! The copy may be stale, so only a committed write proves the replies right. A batch that changes nothing, or needs more
 //! than one plain write, runs again in a classic round. So does one whose write all other replicas have refused. An intent
-//! whose outcome this core knows is a base like any other, so the cleanup of a transaction takes this path too.
+//! whose outcome this core knows is a base like any other.
 //!
 //! Invariant: a run on the own copy has no effect but through its write.
 
@@ -26,7 +26,6 @@ use crate::shard::execution::own_writes::OwnWrites;
 use crate::shard::execution::protocol_requests::quorum;
 use crate::shard::execution::removals::{announces_met_expiries, recent_expiry_ms};
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
-use crate::shard::execution::transaction::CleanupWaiter;
 use crate::shard::execution::write_set::WriteSet;
 use crate::shard::execution::{Answers, Execution};
 
@@ -99,7 +98,7 @@ pub(super) fn may_run_on(
 
 /// Only a majority's object proves an expiry (rule K2).
 #[inline(always)]
-fn has_expiry_to_announce(core: &Core, object: &ReadObject<'_>) -> bool {
+pub(in crate::shard::execution) fn has_expiry_to_announce(core: &Core, object: &ReadObject<'_>) -> bool {
     announces_met_expiries(core) && recent_expiry_ms(object).is_some()
 }
 
@@ -113,14 +112,10 @@ impl<D: Disk> Execution<D> {
         tasks: VecDeque<Task>,
     ) -> Result<(), VecDeque<Task>> {
         let target = tasks[0].target();
-        let is_cleanup = match tasks[0].kind {
-            TaskKind::Lock(batch) => return self.lock_own_copy_in_turn(core, batch, tasks),
-            TaskKind::Cleanup(CleanupWaiter::Nobody | CleanupWaiter::Entry(_)) => {
-                allows_own_copy(&core.cluster, target.policy)
-            }
-            _ => false,
-        };
-        if !is_cleanup && !is_ordinary(core, &tasks) {
+        if let TaskKind::Lock(batch) = tasks[0].kind {
+            return self.lock_own_copy_in_turn(core, batch, tasks);
+        }
+        if !is_ordinary(core, &tasks) {
             return Err(tasks);
         }
         let Some(bytes) = self.read_if_free(core, &target.key, quorum(core, target.options, target.policy)) else {
@@ -129,12 +124,7 @@ impl<D: Disk> Execution<D> {
         let resolved = self.transactions.resolve_decided(&bytes);
         let unflushed = without_flushed(resolved.as_ref().map_or(&bytes, |(image, _)| image), core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
-        let is_usable = if is_cleanup {
-            resolved.is_some() && needs_no_merge(&object) && !has_expiry_to_announce(core, &object)
-        } else {
-            may_run_on(core, &self.own_writes, target.options.client, hash, &object)
-        };
-        let result = if is_usable {
+        let result = if may_run_on(core, &self.own_writes, target.options.client, hash, &object) {
             let intent = resolved.as_ref().map(|(_, outcome)| *outcome);
             self.run_on_own_copy(core, answers, Round { intent, ..Round::new(hash, tasks, CommitMode::Paxos) }, object)
         } else {

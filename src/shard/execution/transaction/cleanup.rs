@@ -4,13 +4,15 @@
 //! Invariant: an entry is removed only after a round on each of its keys, begun after the commit, has chosen a state without
 //! its intent.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
+mod lone;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque, hash_map};
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Key};
-use annulus_object::Dot;
 use annulus_object::value::transaction::{BatchId, CommitRecord};
+use annulus_object::{Dot, KeyMap};
 
 use super::Transactions;
 use super::commit_records::RecordChange;
@@ -35,6 +37,8 @@ const BUSY_DELAY_US: u64 = 100_000;
 /// As a due time, it stands for the end of the key's lock.
 const UNLOCKED: u64 = u64::MAX;
 const IN_FLIGHT_MAX: usize = 256;
+/// The table of delayed cleanups keeps room for so many after a large batch.
+const KEPT_CAPACITY: usize = 4096;
 
 /// Whether a batch writes so many keys that it gets a commit record of its own, and its cleanups yield to all others.
 pub(super) fn is_large(written_keys: usize) -> bool {
@@ -81,13 +85,15 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Cleanups {
     /// By the hashes of their keys.
-    delayed: BTreeMap<u128, Delayed>,
+    delayed: KeyMap<Delayed>,
     checkpoints: BTreeMap<u128, DeferredCheckpoint>,
     timers: VecDeque<(u64, u128)>,
     ready: VecDeque<(OwnedKey, CleanupWaiter)>,
     /// Those of large batches.
     bulk: VecDeque<(OwnedKey, CleanupWaiter)>,
     in_flight: usize,
+    /// Those in flight that have no task.
+    lone: KeyMap<(OwnedKey, CleanupWaiter)>,
     /// By the numbers of their batches.
     entries: BTreeMap<u64, Entry>,
     awaited_keys: usize,
@@ -124,7 +130,8 @@ impl Cleanups {
     /// Schedules the cleanup that has waited for the end of a key's lock.
     #[inline]
     pub(super) fn on_unlocked(&mut self, hash: u128) {
-        if let btree_map::Entry::Occupied(delayed) = self.delayed.entry(hash)
+        if !self.delayed.is_empty()
+            && let hash_map::Entry::Occupied(delayed) = self.delayed.entry(hash)
             && delayed.get().due_us == UNLOCKED
         {
             let delayed = delayed.remove();
@@ -263,7 +270,7 @@ impl Transactions {
         }
     }
 
-    pub(super) fn begin_cleanups(&mut self, core: &Core, tasks: &mut TaskQueues) {
+    fn ready_due_cleanups(&mut self, core: &Core, tasks: &TaskQueues) {
         let cleanups = &mut self.cleanups;
         let now_us = core.now_us();
         while let Some((due_us, hash)) = cleanups.timers.pop_front_if(|(due_us, _)| *due_us <= now_us) {
@@ -278,21 +285,34 @@ impl Transactions {
                 cleanups.enqueue(delayed);
             }
         }
-
-        while self.cleanups.in_flight < IN_FLIGHT_MAX
-            && let Some((key, waiter)) = self.cleanups.ready.pop_front().or_else(|| self.next_bulk_cleanup())
-        {
-            let task = self.cleanups.task(core, key.borrow(), waiter);
-            if core.cluster.is_standalone() || has_majority(core, task.target()) {
-                tasks.push(task)
-            } else {
-                self.on_cleanup_ended(key.hash, waiter, false)
-            }
+        if cleanups.delayed.is_empty() {
+            cleanups.delayed.shrink_to(KEPT_CAPACITY);
         }
     }
 }
 
 impl<D: Disk> Execution<D> {
+    pub(super) fn begin_cleanups(&mut self, core: &Core) {
+        self.transactions.ready_due_cleanups(core, &self.tasks);
+        while self.transactions.cleanups.in_flight < IN_FLIGHT_MAX
+            && let Some((key, waiter)) =
+                self.transactions.cleanups.ready.pop_front().or_else(|| self.transactions.next_bulk_cleanup())
+        {
+            if self.try_clean_alone(core, &key.borrow()) {
+                let cleanups = &mut self.transactions.cleanups;
+                cleanups.in_flight += 1;
+                cleanups.lone.insert(key.hash, (key, waiter));
+                continue;
+            }
+            let task = self.transactions.cleanups.task(core, key.borrow(), waiter);
+            if core.cluster.is_standalone() || has_majority(core, task.target()) {
+                self.tasks.push(task)
+            } else {
+                self.transactions.on_cleanup_ended(key.hash, waiter, false)
+            }
+        }
+    }
+
     /// Observes a round of this core that has chosen a state without any earlier intent.
     #[inline]
     pub(in crate::shard::execution) fn on_key_rewritten(&mut self, core: &Core, hash: u128) {

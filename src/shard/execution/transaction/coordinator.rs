@@ -40,7 +40,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::memory_waiters::MemoryWaiter;
-use crate::shard::execution::owned_key::{OwnedKey, key_of};
+use crate::shard::execution::owned_key::{key_of, owned_key};
 use attempt::Attempt;
 pub(in crate::shard) use attempt::Thresholds;
 pub(in crate::shard::execution) use long_pass::LongPass;
@@ -529,7 +529,8 @@ impl<D: Disk> Execution<D> {
         let change_bytes = batch.workspace().change_bytes();
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
-        if batch.attempt.lease_misused_keys(core, &results) {
+        let keys: Vec<_> = results.iter().map(|result| owned_key(core, &result.name)).collect();
+        if batch.attempt.lease_misused_keys(keys.iter().map(|key| key.hash).zip(&results)) {
             self.transactions.discard_results(core, results);
             return self.transactions.batches.restart(batch, 0);
         }
@@ -544,8 +545,8 @@ impl<D: Disk> Execution<D> {
         let options = batch.members.iter().map(|member| member.transaction.asker);
         let noloop: BTreeSet<_> =
             options.filter(|options| options.tracking.is_noloop()).map(|options| options.client).collect();
-        for mut result in results {
-            let key = key_of(core, &result.name);
+        for (owned, mut result) in keys.into_iter().zip(results) {
+            let key = owned.borrow();
             let noloop_writer =
                 result.writers.first().copied().filter(|first| result.writers.len() == 1 && noloop.contains(first));
             if !result.readers.is_empty() || noloop_writer.is_some() {
@@ -560,7 +561,7 @@ impl<D: Disk> Execution<D> {
             match result.usage {
                 KeyUse::Unused => self.transactions.send_unlock(core, &key, result.tree),
                 KeyUse::Read if falls_back => self.transactions.send_unlock(core, &key, result.tree),
-                KeyUse::Read | KeyUse::Written => used.push((OwnedKey::of(&key), result)),
+                KeyUse::Read | KeyUse::Written => used.push((owned, result)),
             }
         }
         if used.is_empty() {

@@ -1,5 +1,6 @@
 //! The outcomes of the latest batches that a core has learnt.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -12,15 +13,27 @@ const CACHED_MAX: usize = 4096;
 pub(in crate::shard::execution) struct OutcomeCache {
     cached: BTreeMap<BatchId, Outcome>,
     order: VecDeque<BatchId>,
+    last_found: Cell<Option<(BatchId, Outcome)>>,
 }
 
 impl OutcomeCache {
     pub(super) fn get(&self, id: BatchId) -> Option<Outcome> {
-        self.cached.get(&id).copied()
+        // The keys of a batch are usually looked up one after the other.
+        if let Some((last, outcome)) = self.last_found.get()
+            && last == id
+        {
+            return Some(outcome);
+        }
+        let outcome = *self.cached.get(&id)?;
+        if let Outcome::Decided(_) = outcome {
+            self.last_found.set(Some((id, outcome)));
+        }
+        Some(outcome)
     }
 
     pub(super) fn remember(&mut self, id: BatchId, outcome: Option<Outcome>) {
-        let Some(outcome) = outcome else { return };
+        let Some(outcome) = outcome.filter(|outcome| self.get(id) != Some(*outcome)) else { return };
+        self.last_found.set(None);
         let known = self.cached.entry(id).or_insert_with(|| {
             self.order.push_back(id);
             outcome

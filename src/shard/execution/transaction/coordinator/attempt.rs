@@ -8,8 +8,7 @@ use annulus_object::KeyMap;
 
 use crate::commands::transaction::{Allowance, Ending, KeyResult, LockedKey, Refusal};
 use crate::limits;
-use crate::shard::core::Core;
-use crate::shard::execution::owned_key::{OwnedKey, key_of};
+use crate::shard::execution::owned_key::OwnedKey;
 use crate::shard::execution::transaction::batch_memory::BatchMemory;
 use crate::shard::execution::transaction::locks::{Grant, GrantedKeys, LockKind};
 
@@ -121,13 +120,12 @@ impl Attempt {
 
     /// Finds the own copies that were used in a way which their locks do not allow, and returns whether there are any. The next
     /// attempt leases those keys, or all keys if that happens twice (rule TX33).
-    pub(super) fn lease_misused_keys(&mut self, core: &Core, results: &[KeyResult]) -> bool {
+    pub(super) fn lease_misused_keys<'a>(&mut self, results: impl Iterator<Item = (u128, &'a KeyResult)>) -> bool {
         if !self.granted.has_own_copy() {
             return false;
         }
-        let hashes = results.iter().map(|result| (key_of(core, &result.name).hash, result));
         let misused: KeyMap<()> =
-            hashes.filter(|(hash, result)| !self.granted.allows(*hash, result)).map(|(hash, _)| (hash, ())).collect();
+            results.filter(|(hash, result)| !self.granted.allows(*hash, result)).map(|(hash, _)| (hash, ())).collect();
         if misused.is_empty() {
             return false;
         }

@@ -53,10 +53,14 @@ impl Transactions {
         hash: u128,
         vote: Vote,
     ) {
-        let mut batch = self.batches.take(number);
+        let batch = self.batches.all.get_mut(&number).expect("a batch awaits its votes");
         let tolerates_races = batch.tolerates_races(core);
-        votes_of(&mut batch.phase).count(core, hash, vote, tolerates_races);
-        self.continue_voting(core, batch);
+        let votes = votes_of(&mut batch.phase);
+        votes.count(core, hash, vote, tolerates_races);
+        if !votes.is_only_waiting() {
+            let batch = self.batches.take(number);
+            self.continue_voting(core, batch);
+        }
     }
 
     fn continue_voting(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {

@@ -140,6 +140,12 @@ impl Votes {
         self.in_flight > 0
     }
 
+    /// Whether it has nothing to send before the next vote.
+    pub(super) fn is_only_waiting(&self) -> bool {
+        let has_requests = !self.unprepared.is_empty() || !self.unvalidated.is_empty() || self.unvalidated_intents > 0;
+        self.is_waiting() && !has_requests && self.veto.is_none()
+    }
+
     pub(super) fn count(&mut self, core: &mut Core, hash: u128, vote: Vote, tolerates_races: bool) {
         self.in_flight -= 1;
         match vote.held {

@@ -46,12 +46,15 @@ pub(in crate::shard::execution::transaction) struct Lender<'a, D: Disk> {
     paging: Paging,
     has_tracking_clients: bool,
     has_events: bool,
+    /// That of this core's engine.
+    pub(super) fullness: Option<Fullness>,
     pub(super) announces_expiries: bool,
 }
 
 impl<D: Disk> Execution<D> {
     pub(in crate::shard::execution::transaction) fn lender(&mut self, core: &Core) -> Lender<'_, D> {
         Lender {
+            fullness: self.engine().fullness(),
             execution: self,
             cluster: core.cluster.clone(),
             now: core.protocol_now(),
@@ -86,7 +89,8 @@ impl<D: Disk> Lender<'_, D> {
         {
             return None;
         }
-        let record = store.engine().describe(key, self.now.unix_ms);
+        // An own copy is small.
+        let record = if is_standalone { store.engine().describe(key, self.now.unix_ms) } else { None };
         if record.is_some_and(|record| !memory.try_add_record(key.hash, record.record_bytes)) {
             return None;
         }
@@ -111,8 +115,7 @@ impl<D: Disk> Lender<'_, D> {
 
     /// Copies a key unless anything is in the way. The lock then takes the general path, which deals with that.
     pub(super) fn try_copy_key(&mut self, lock: &Task, object: Option<ReadObject<'_>>) -> Option<Grant> {
-        let fullness = self.execution.engine().fullness();
-        match self.copy_key(lock, object, None, fullness) {
+        match self.copy_key(lock, object, None, self.fullness) {
             Ok(copied) => copied.ok(),
             Err(Missing::Tree(tree, _)) => {
                 self.execution.trees.cache.put(lock.key_hash(), tree);

@@ -79,7 +79,7 @@ impl<D: Disk> Lender<'_, D> {
         let hash = target.key.hash;
         let dead = self.cluster.view.dead;
         // Only a prepare tells whether the quorum has room.
-        if !allows_own_copy(&self.cluster, target.policy) || self.execution.engine().fullness().is_some() {
+        if !allows_own_copy(&self.cluster, target.policy) || self.fullness.is_some() {
             return Err(tasks);
         }
         let Some((stored, known)) = self.execution.read_for_lock(&self.cluster, self.now, target) else {
