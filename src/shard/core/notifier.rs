@@ -11,10 +11,17 @@ use crate::commands::events::EventLog;
 use crate::config::{Config, EventClasses};
 use crate::node::shared::event_queue::{self, Events, UncommittedBytes};
 
+/// What events wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Log(Commit),
+    /// A read of the key with this hash, which tells whether the event has happened.
+    Read(u128),
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
-    /// Each with the log write that it still waits for.
-    pending: Vec<(Option<Commit>, Events)>,
+    pending: Vec<(Option<Awaited>, Events)>,
     has_ready: bool,
     /// The size of the pending events.
     bytes: usize,
@@ -42,12 +49,29 @@ impl Notifier {
     #[inline]
     pub(in crate::shard) fn commit(&mut self, after: Option<Commit>, events: Events) {
         if !events.is_empty() {
-            self.push(after, events);
+            self.push(after.map(Awaited::Log), events);
         }
     }
 
+    /// Keeps the place of an event that may have happened, and so holds back the later events of its key.
+    pub(in crate::shard) fn reserve(&mut self, hash: u128, event: Events) {
+        if self.bytes < self.bytes_max {
+            self.push(Some(Awaited::Read(hash)), event);
+        }
+    }
+
+    /// Puts the real events, if there are any, into the first such place of a key.
+    pub(in crate::shard) fn settle(&mut self, hash: u128, mut events: Events) {
+        let Some(place) = self.pending.iter_mut().find(|(after, _)| *after == Some(Awaited::Read(hash))) else {
+            return self.commit(None, events);
+        };
+        events.charge_to(None);
+        *place = (None, events);
+        self.has_ready = true;
+    }
+
     #[inline(never)]
-    fn push(&mut self, after: Option<Commit>, mut events: Events) {
+    fn push(&mut self, after: Option<Awaited>, mut events: Events) {
         if self.bytes < self.bytes_max {
             events.charge_to(None);
             self.bytes += events.bytes();
@@ -67,7 +91,8 @@ impl Notifier {
     pub(in crate::shard) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
         self.has_ready |= !self.pending.is_empty();
         self.pending.retain_mut(|(after, _)| {
-            after.take_if(|commit| commit.instance == ended.instance && *commit <= ended).is_none() || is_durable
+            let has_ended = |awaited: &mut Awaited| matches!(*awaited, Awaited::Log(commit) if commit.instance == ended.instance && commit <= ended);
+            after.take_if(has_ended).is_none() || is_durable
         });
     }
 

@@ -161,7 +161,7 @@ impl<D: Disk> Execution<D> {
         reply
     }
 
-    fn begin_dynamo(&mut self, core: &Core, request: &Request<'_>, parsed: &Parsed<'_>, to: ReplyTo) -> Reply {
+    fn begin_dynamo(&mut self, core: &mut Core, request: &Request<'_>, parsed: &Parsed<'_>, to: ReplyTo) -> Reply {
         let request =
             &Request { asker: ClientOptions { consistency: parsed.consistency, ..request.asker }, ..*request };
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {

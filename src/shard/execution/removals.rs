@@ -28,6 +28,7 @@ use super::task_queues::BatchState;
 use super::{Execution, Fetched};
 use crate::commands::read_object::ReadObject;
 use crate::config::EventClasses;
+use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -75,11 +76,22 @@ pub(super) fn recent_expiry_ms(object: &ReadObject<'_>) -> Option<u64> {
     (is_key && is_recent && object.visible().is_none()).then_some(last.expires_at_ms)
 }
 
-fn announce_expiry(core: &mut Core, name: &[u8], expires_at_ms: u64) {
+fn expiry_event(core: &Core, name: &[u8], expires_at_ms: u64) -> Events {
     let id = key_of(core, name).hash as u64 ^ random::mix(expires_at_ms);
     let mut log = core.collections.events.with_same_settings();
     log.record_with_id(EventClasses::EXPIRED, "expired", name, Some(id));
-    core.notifier.commit(None, log.take());
+    log.take()
+}
+
+fn announce_expiry(core: &mut Core, name: &[u8], expires_at_ms: u64) {
+    let event = expiry_event(core, name, expires_at_ms);
+    core.notifier.commit(None, event);
+}
+
+/// Ends the read of [`Execution::look_for_expiry`]. Its object is `None` if no majority has answered.
+pub(super) fn on_overwritten_read(core: &mut Core, key: &OwnedKey, object: Option<&ReadObject<'_>>) {
+    let event = object.and_then(recent_expiry_ms).map(|expires_at_ms| expiry_event(core, &key.name, expires_at_ms));
+    core.notifier.settle(key.hash, event.unwrap_or_default());
 }
 
 /// Announces the expiry in an object that a majority has returned.
@@ -182,7 +194,7 @@ impl<D: Disk> Execution<D> {
 
     /// Reads the key of a blind write that follows, unless this node knows that no expired value is replaced.
     #[cold]
-    pub(super) fn look_for_expiry(&mut self, core: &Core, key: &Key<'_>) {
+    pub(super) fn look_for_expiry(&mut self, core: &mut Core, key: &Key<'_>) {
         let view = &core.cluster.view;
         if view.routes.owners(key.partition).contains(&view.own) {
             let mut versions = Versions::default();
@@ -191,6 +203,8 @@ impl<D: Disk> Execution<D> {
                 return;
             }
         }
+        let placeholder = expiry_event(core, key.bytes, 0);
+        core.notifier.reserve(key.hash, placeholder);
         self.read_majority(core, *key, Purpose::Overwritten(Box::new(OwnedKey::of(key))));
     }
 
