@@ -262,6 +262,53 @@ impl SideTable {
         true
     }
 
+    /// Pins or unpins a value of database 0 without an expiry, and replaces as many context entries as it has. The key has a
+    /// row if it needs one. Returns false and changes nothing if it has any other fields.
+    #[inline(always)]
+    pub(crate) fn replace_lasting_row(
+        &mut self,
+        partition: u16,
+        hash: IndexHash,
+        is_pinned: bool,
+        context: impl ExactSizeIterator<Item = (Actor, Clock)>,
+    ) -> bool {
+        let row_of = |is_pinned: bool, details| {
+            let extra = Extra { ends_at_ms: if is_pinned { PINNED_MS } else { 0 }, ..Extra::default() };
+            Packed::new(hash, &extra, details)
+        };
+        let old = self.table(partition).get(hash).copied();
+        let number = old.and_then(Packed::details);
+        let was_pinned = old.is_some_and(|old| old.instant() != 0);
+        if old.is_some_and(|old| old.0 != row_of(was_pinned, number).0) {
+            return false;
+        }
+        match number.map(|number| self.details.get_mut(number).expect("details live as long as their slot")) {
+            None if context.len() == 0 => {}
+            Some(details) if details.has_only_context() && details.context.len() == context.len() => {
+                details.context.iter_mut().zip(context).for_each(|(slot, entry)| *slot = entry);
+            }
+            _ => return false,
+        }
+        if is_pinned == was_pinned {
+            return true;
+        }
+        let row = row_of(is_pinned, number);
+        if is_pinned || number.is_some() {
+            self.change_table(partition, |table| table.insert(row));
+            self.len += usize::from(old.is_none());
+        } else {
+            self.change_table(partition, |table| table.remove(hash));
+            self.len -= 1;
+        }
+        if is_pinned {
+            self.pinned.insert(PinnedKey { partition, hash });
+            self.note_deadline(partition, row, Awaited::Passed(PINNED_MS));
+        } else {
+            self.unpin(partition, hash);
+        }
+        true
+    }
+
     /// The [`Extra::expires_at_ms`] of the key's row, which must exist.
     pub(crate) fn expires_at_ms(&self, partition: u16, hash: IndexHash) -> u64 {
         self.table(partition).get(hash).expect("an entry with the flag has a row").expires_at_ms()

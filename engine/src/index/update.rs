@@ -323,6 +323,36 @@ impl KeyDirectory {
         Some((new, old))
     }
 
+    /// The same where either value may be pinned, as the intent of a transaction is.
+    #[inline(never)]
+    pub(crate) fn replace_pinned_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
+        let only = record.single().filter(|only| only.value.is_some() && only.expires_at_ms == 0)?;
+        let is_pinned = only.ends_at_ms == retention::PINNED_MS;
+        if only.ends_at_ms != 0 && !is_pinned || record.database() != Database::ZERO {
+            return None;
+        }
+        let partition = record.partition();
+        let dot = only.dot;
+        let floor = record.floor();
+        let hash = IndexHash::of(record.hash());
+        let old = self.index.get(partition, hash).filter(|old| [Flags::NONE, Flags::EXTRA].contains(&old.flags))?;
+        let (old_actor, _) = self.actors.resolve(old.actor_slot)?;
+        let actor_slot = self.actors.intern(dot.actor, floor).ok()?;
+        let context = record.single_context_entries();
+        let flags = if is_pinned || context.len() > 0 { Flags::EXTRA } else { Flags::NONE };
+        let covers = |seen| record_covers(dot, floor, context.clone(), seen);
+        if !self.is_superseded(partition, &old, dot, floor, covers)
+            || !self.side.replace_lasting_row(partition, hash, is_pinned, context)
+        {
+            return None;
+        }
+        let new =
+            Entry { hash, clock: dot.clock, actor_slot, place, size_class: size_class(record.total_bytes()), flags };
+        self.index.update(partition, hash, |entry| *entry = new).expect("the entry has just been found");
+        self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, old_actor)));
+        Some((new, old))
+    }
+
     /// Removes a key from index, side table and Merkle tree. Returns its entry.
     pub(crate) fn remove(&mut self, partition: u16, hash: IndexHash) -> Entry {
         let entry = self.index.remove(partition, hash).expect("the key is indexed");

@@ -107,6 +107,9 @@ impl<D: Disk> Engine<D> {
             return ObjectFound::Absent { after: self.after_flush_all() };
         }
         let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
+        if self.append_pending_value(key, out) {
+            return ObjectFound::Here { after };
+        }
         let mut versions = self.stored_versions(key);
         self.gc.prune_context(key.partition, &mut versions);
         let wanted = live_dots(&versions);
@@ -122,6 +125,24 @@ impl<D: Disk> Engine<D> {
                 ObjectFound::Here { after }
             }
         }
+    }
+
+    /// Appends the object of a key whose only version is a value that is not durable yet, if no FLUSHALL affects it.
+    #[inline]
+    fn append_pending_value(&self, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
+        let Some(record) = self.pending.get(key.hash).map(|pending| pending.view()) else { return false };
+        let Some(only) = record.single().filter(|only| only.value.is_some()) else { return false };
+        if self.flush_all.newest().is_some_and(|marker| marker > record.floor()) || record.key() != key.bytes {
+            return false;
+        }
+        let mut context = Context::with_floor(record.floor());
+        record.single_context_entries().for_each(|(actor, clock)| context.insert(Dot::new(clock, actor)));
+        context.insert(only.dot);
+        if self.gc.is_prunable(key.partition, &context, only.dot.clock) || only.dot.clock <= record.floor() {
+            return false;
+        }
+        encode_single(&context, without_idle_expiry(only), out);
+        true
     }
 
     /// As [`Engine::object_with`], for a key identified by its hash. The key's bytes are appended to `key_out`.

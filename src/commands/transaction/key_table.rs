@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use indexmap::IndexSet;
+
 use super::layers::{LEVELS, LayeredKey, Level, LockState};
 use super::{Allowance, KeyOrder, LockedKey, Refusal};
 use crate::commands::detached::DetachedKey;
@@ -13,8 +15,8 @@ const GUESSED_PAGING: Paging = Paging { page_bytes: crate::config::ConfigLimits:
 
 #[derive(Default)]
 pub(super) struct KeyTable {
-    /// The index of each stored name.
-    pub(super) indexes: BTreeMap<Vec<u8>, usize>,
+    /// The stored names, in the order of `keys`.
+    pub(super) names: IndexSet<Vec<u8>>,
     pub(super) keys: Vec<LayeredKey>,
     /// The keys with a savepoint at each level.
     pub(super) used: [Vec<usize>; LEVELS],
@@ -39,8 +41,8 @@ impl KeyTable {
     }
 
     pub(super) fn index_of(&mut self, name: &[u8]) -> usize {
-        self.indexes.get(name).copied().unwrap_or_else(|| {
-            self.indexes.insert(name.to_vec(), self.keys.len());
+        self.names.get_index_of(name).unwrap_or_else(|| {
+            self.names.insert(name.to_vec());
             if let Some((order, by_cursor)) = &mut self.by_cursor {
                 by_cursor.insert((order.cursor_of(name), self.keys.len()), name.to_vec());
             }
@@ -52,18 +54,19 @@ impl KeyTable {
 
     /// The names in the order of SCAN, and the keys.
     pub(super) fn in_order(&mut self, order: KeyOrder) -> (&KeysByCursor, &mut [LayeredKey]) {
-        let entry = |(name, index): (&Vec<u8>, &usize)| ((order.cursor_of(name), *index), name.clone());
-        let (_, by_cursor) = self.by_cursor.get_or_insert_with(|| (order, self.indexes.iter().map(entry).collect()));
+        let entry = |(index, name): (usize, &Vec<u8>)| ((order.cursor_of(name), index), name.clone());
+        let (_, by_cursor) =
+            self.by_cursor.get_or_insert_with(|| (order, self.names.iter().enumerate().map(entry).collect()));
         (by_cursor, &mut self.keys)
     }
 
     pub(super) fn named(&mut self, name: &[u8]) -> &mut LayeredKey {
-        &mut self.keys[self.indexes[name]]
+        &mut self.keys[self.names.get_index_of(name).expect("a pass has used the key")]
     }
 
-    /// The names of some keys, in ascending order.
+    /// The names of some keys.
     pub(super) fn names(&self, is_wanted: impl Fn(&LayeredKey) -> bool) -> Vec<Vec<u8>> {
-        self.indexes.iter().filter(|(_, index)| is_wanted(&self.keys[**index])).map(|(name, _)| name.clone()).collect()
+        self.names.iter().zip(&self.keys).filter(|(_, key)| is_wanted(key)).map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn set(&mut self, index: usize, key: Result<LockedKey, Refusal>) {

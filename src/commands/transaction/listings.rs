@@ -139,8 +139,7 @@ impl Listing {
 /// By how many keys the batch has changed the size of a database.
 pub(super) fn size_change(table: &mut KeyTable, database: Database) -> i64 {
     let mut change = 0;
-    for (name, index) in &table.indexes {
-        let key = &mut table.keys[*index];
+    for (name, key) in table.names.iter().zip(&mut table.keys) {
         if key.is_changed() && Database::split(name).0 == database {
             let existed = matches!(key.locked.source.metadata(), Ok(Some(_)));
             change += i64::from(matches!(key.value(), Ok(Some(_)))) - i64::from(existed);

@@ -140,7 +140,9 @@ impl Workspace {
     /// Makes room for the declared keys, and for a few others of each script.
     pub(crate) fn reserve(&mut self, declared: usize) {
         let has_script = |transaction: &&Arc<Transaction>| transaction.statements.iter().any(|it| it.script.is_some());
-        self.table.keys.reserve(declared + 3 * self.transactions.iter().filter(has_script).count());
+        let expected = declared + 3 * self.transactions.iter().filter(has_script).count();
+        self.table.keys.reserve(expected);
+        self.table.names.reserve(expected);
         self.declared = declared;
         self.endings.reserve(self.transactions.len());
     }
@@ -165,7 +167,7 @@ impl Workspace {
     /// Removes a key, while no transaction has ended. Returns its tree.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Option<Box<OpenTree>> {
         self.discard_speculation();
-        let mut key = std::mem::take(&mut self.table.keys[*self.table.indexes.get(name)?]);
+        let mut key = std::mem::take(&mut self.table.keys[self.table.names.get_index_of(name)?]);
         assert_eq!(key.usage(), KeyUse::Unused, "an ended transaction keeps its keys");
         key.clear_obstacle();
         key.locked.source.tree
@@ -341,11 +343,11 @@ impl Workspace {
     pub(crate) fn finish(mut self) -> (Vec<Ending>, Vec<KeyResult>) {
         self.discard_speculation();
         self.endings.truncate(self.ended.length);
-        let KeyTable { indexes, mut keys, .. } = self.table;
+        let KeyTable { names, keys, .. } = self.table;
         let mut results = Vec::with_capacity(keys.len());
-        for (name, index) in indexes {
-            if matches!(keys[index].state, LockState::Locked) {
-                results.push(std::mem::take(&mut keys[index]).into_result(name));
+        for (name, key) in names.into_iter().zip(keys) {
+            if matches!(key.state, LockState::Locked) {
+                results.push(key.into_result(name));
             }
         }
         (self.endings, results)

@@ -8,11 +8,18 @@ use crate::node::slot;
 use crate::shard::core::Core;
 
 /// A key with its own copy of its name.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct OwnedKey {
     pub(super) name: SmallVec<[u8; 40]>,
     pub(super) partition: u16,
     pub(super) hash: u128,
+}
+
+/// A derived one would copy the name byte by byte.
+impl Clone for OwnedKey {
+    fn clone(&self) -> Self {
+        Self::of(&self.borrow())
+    }
 }
 
 impl OwnedKey {

@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_engine::{Disk, Engine, Key};
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::transaction::{BatchId, Image, Intent};
+use annulus_object::value::transaction::{BatchId, Image, Intent, IntentOutline};
 use annulus_object::{Context, Database, Dot, KeyMap, ObjectView, value};
+use smallvec::SmallVec;
 
 use super::owned_key::OwnedKey;
 use super::transaction::outcome_cache::OutcomeCache;
@@ -32,7 +33,8 @@ struct StoredIntent {
     /// Its place in the order of arrival.
     number: u64,
     batch: BatchId,
-    replaces: Context,
+    /// An encoded context.
+    replaces: SmallVec<[u8; 32]>,
     exists_before: bool,
     exists_after: bool,
 }
@@ -56,21 +58,26 @@ impl StoredIntents {
     }
 
     fn note(&mut self, key: &Key<'_>, object: &[u8]) {
-        let Some((dot, intent)) = Intent::find(object) else { return };
+        let view = ObjectView::checked_before(object);
+        let Some((dot, intent)) = view.siblings().find_map(|it| Some((it.dot, IntentOutline::decode(it.value?)?)))
+        else {
+            return;
+        };
         if self.table.get(&key.hash).map_or(self.table.len() >= INTENTS_MAX, |known| known.dot >= dot) {
             return;
         }
         let is_visible = |stored: Option<&[u8]>| stored.is_some_and(|stored| !value::is_hidden(stored));
-        let has_sibling = ObjectView::checked_before(object).siblings().any(|it| it.dot != dot && is_visible(it.value));
+        let has_sibling = view.siblings().len() > 1 && view.siblings().any(|it| it.dot != dot && is_visible(it.value));
+        let [before, after] = intent.values();
         self.arrivals += 1;
         let stored = StoredIntent {
             key: OwnedKey::of(key),
             dot,
             number: self.arrivals,
             batch: intent.batch(),
-            replaces: intent.replaces().clone(),
-            exists_before: has_sibling || is_visible(intent.image(Image::Before).value),
-            exists_after: is_visible(intent.image(Image::After).value),
+            replaces: SmallVec::from_slice(intent.replaces()),
+            exists_before: has_sibling || is_visible(before),
+            exists_after: is_visible(after),
         };
         self.table.insert(key.hash, stored);
     }
@@ -81,7 +88,7 @@ impl StoredIntents {
             let siblings = engine.versions(&intent.key.borrow()).siblings;
             for other in siblings.iter().filter(|version| version.dot != intent.dot && !version.deletes) {
                 intent.exists_before = true;
-                intent.exists_after |= !intent.replaces.covers(other.dot);
+                intent.exists_after |= !Context::decode(&intent.replaces).is_ok_and(|it| it.covers(other.dot));
             }
             siblings.iter().any(|version| version.dot == intent.dot)
         });

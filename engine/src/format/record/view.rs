@@ -270,7 +270,7 @@ impl<'a> RecordRef<'a> {
 
     /// As [`RecordRef::context_entries`]; none for siblings, which carry their own.
     #[inline(always)]
-    pub(crate) fn single_context_entries(&self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + use<'a> {
+    pub(crate) fn single_context_entries(&self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + Clone + use<'a> {
         optional::entries(self.field(TAG_CONTEXT).unwrap_or_default())
     }
 

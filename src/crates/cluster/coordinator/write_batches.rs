@@ -33,8 +33,8 @@ const BATCH_BYTES_MAX: usize = 60 << 10;
 pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 /// An accept may be larger, because only a batch carries a condition. An intent has the root of a tree twice.
 pub(crate) const ACCEPT_BYTES_MAX: usize = 48 << 10;
-/// The buffer capacity that a batch retains for reuse: enough for a full batch of short values.
-const KEEP_BYTES: usize = 16 << 10;
+/// The buffer capacity that a batch retains for reuse: enough for a full batch of short intents.
+const KEEP_BYTES: usize = 32 << 10;
 
 /// A write's copy for one replica.
 #[derive(Debug, Clone, Copy)]

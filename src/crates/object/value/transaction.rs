@@ -75,6 +75,7 @@ impl BatchId {
     }
 
     /// Reads one.
+    #[inline]
     pub fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Self::new(read_clock(reader)?, reader.u64().ok()?, reader.u16().ok()?, reader.u64().ok()?))
     }
@@ -161,6 +162,7 @@ impl<'a> Intent<'a> {
     }
 
     /// Parses a stored value.
+    #[inline]
     #[must_use]
     pub fn decode(stored: &'a [u8]) -> Option<Self> {
         let reader = &mut Reader::new(stored.get(BODY_AT..).filter(|_| is_intent(stored))?);
@@ -241,6 +243,48 @@ impl<'a> Intent<'a> {
     }
 }
 
+/// The parts of an intent that tell whether its key exists. They cost less to parse than an [`Intent`].
+#[derive(Debug, Clone, Copy)]
+pub struct IntentOutline<'a> {
+    batch: BatchId,
+    replaces: &'a [u8],
+    values: [Option<&'a [u8]>; 2],
+}
+
+impl<'a> IntentOutline<'a> {
+    /// Parses a stored value.
+    #[inline]
+    #[must_use]
+    pub fn decode(stored: &'a [u8]) -> Option<Self> {
+        if !is_intent(stored) {
+            return None;
+        }
+        let reader = &mut Reader::new(stored.get(BODY_AT..)?);
+        let batch = BatchId::decode(reader)?;
+        let _key = reader.bytes().ok()?;
+        let replaces = reader.bytes().ok()?;
+        Some(Self { batch, replaces, values: [decode_image(reader)?.value, decode_image(reader)?.value] })
+    }
+
+    /// Its batch.
+    #[must_use]
+    pub fn batch(&self) -> BatchId {
+        self.batch
+    }
+
+    /// The encoding of [`Intent::replaces`], which is not checked.
+    #[must_use]
+    pub fn replaces(&self) -> &'a [u8] {
+        self.replaces
+    }
+
+    /// The values of the before-image and the after-image.
+    #[must_use]
+    pub fn values(&self) -> [Option<&'a [u8]>; 2] {
+        self.values
+    }
+}
+
 /// An image, as a Paxos round would have written it.
 fn version_of(image: Write<'_>, dot: Dot) -> SiblingRef<'_> {
     let value_dot = image.value_dot.filter(|birth| dot.may_touch(*birth) && !mutated(Mutation::ImageGetsNewBirth));
@@ -267,6 +311,7 @@ fn encode_image(image: &Write<'_>, out: &mut Vec<u8>) {
     }
 }
 
+#[inline(always)]
 fn decode_image<'a>(reader: &mut Reader<'a>) -> Option<Write<'a>> {
     let flags = reader.u8().ok().filter(|flags| flags & !(HAS_VALUE | HAS_VALUE_DOT) == 0)?;
     let mut image = Write { expires_at_ms: reader.u64().ok()?, ..Write::DELETE };

@@ -133,7 +133,9 @@ impl Transactions {
         mut batch: Box<TransactionBatch>,
         mut keys: Vec<(OwnedKey, KeyResult)>,
     ) {
-        batch.attempt.keys = keys.iter().map(|(key, _)| (key.hash, key.clone())).collect();
+        if keys.len() < batch.attempt.keys.len() {
+            batch.attempt.keys = keys.iter().map(|(key, _)| (key.hash, key.clone())).collect();
+        }
         if mutated(Mutation::ValidationBeforeLastLock) && batch.attempt.passes > 1 {
             let declared = &batch.members[0].transaction.keys;
             for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
