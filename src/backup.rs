@@ -30,6 +30,7 @@ pub(crate) mod cut_keys;
 mod cut_reader;
 pub(crate) mod delta;
 mod partition;
+pub(crate) mod rdb_download;
 pub(crate) mod retention;
 pub(crate) mod run;
 pub(crate) mod schedule;

@@ -199,6 +199,8 @@ pub const TICK: Duration = Duration::from_millis(20);
 pub(crate) const MONITOR_QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Bytes of MONITOR's lines for the calls of a node's unfinished scripts. A script takes at most half of those left.
 pub(crate) const MONITOR_TRACE_BYTES_MAX: usize = 16 << 20;
+/// A client that has not read on in its RDB file for so long is closed.
+pub(crate) const RDB_DOWNLOAD_STALL_US: u64 = 60_000_000;
 /// Time before a listener that could not accept tries again.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Timeout of one system call in a snapshot's directory. Until it expires, the snapshot blocks log segment reuse.

@@ -40,6 +40,7 @@ mod notifications;
 mod overload;
 mod peer_input;
 mod prefetch;
+mod rdb_downloads;
 mod reports;
 pub mod routing;
 mod security;
@@ -558,6 +559,9 @@ impl<D: Disk> Shard<D> {
         if self.core.interception.is_active {
             self.step_interception();
         }
+        if !self.routing.downloads.is_empty() {
+            self.step_rdb_downloads();
+        }
         self.clients.flush(&mut self.core);
         self.flush_relay();
         self.release_memory();
@@ -577,6 +581,7 @@ impl<D: Disk> Shard<D> {
             self.core.jobs.next_due_us(),
             self.execution.jobs_due_us(),
             self.core.interception.deadline_us(self.core.now_us()),
+            (!self.routing.downloads.is_empty()).then(|| self.core.now_us() + rdb_downloads::POLL_US),
         ];
         deadlines.into_iter().flatten().map(until).fold(self.sleep_until_housekeeping(), Duration::min)
     }

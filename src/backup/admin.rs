@@ -34,25 +34,41 @@ pub(crate) fn begin(
     action: BackupAction,
     protocol: Protocol,
 ) -> Result<(), Fulfilled> {
-    let more = |requests| (requests < REQUESTS_MAX).then_some(requests + 1);
-    if node.backups.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
-        return Err(error("BUSY too many backup requests are in progress: try again"));
-    }
-    let of_thread = Arc::clone(&node);
-    let serve = move || {
-        let (node, mut out) = (of_thread, Vec::new());
-        let result = answer(&node, action, protocol, &mut out);
-        let reply = result.map_or_else(|why| error(&format!("ERR {why}")), |()| Fulfilled::Reply(out));
-        node.backups.requests.fetch_sub(1, Ordering::Relaxed);
+    let serve = move |node: &Node| {
+        let mut out = Vec::new();
+        let result = answer(node, action, protocol, &mut out);
+        result.map_or_else(|why| error(&format!("ERR {why}")), |()| Fulfilled::Reply(out))
+    };
+    let deliver = move |node: &Node, reply: Fulfilled| {
         let inbox = node.inboxes[usize::from(core)].get().expect("a core that serves has one");
         let send = || inbox.send(CoreEvent::Operated { token, result: Ok(reply.clone()) });
         while send().is_err() && node.phase() == Phase::Ready {
             std::thread::sleep(Duration::from_millis(10));
         }
     };
-    std::thread::Builder::new().name("backup".into()).spawn(serve).map(drop).map_err(|why| {
+    spawn_request(node, serve, deliver).map_err(|text| error(&text))
+}
+
+/// Gives a client's request a thread, or returns the text of an error reply. The request counts against the limit while
+/// `serve` runs, so that a client may send its next one as soon as `deliver` has answered it.
+pub(super) fn spawn_request<T>(
+    node: Arc<Node>,
+    serve: impl FnOnce(&Node) -> T + Send + 'static,
+    deliver: impl FnOnce(&Node, T) + Send + 'static,
+) -> Result<(), String> {
+    let more = |requests| (requests < REQUESTS_MAX).then_some(requests + 1);
+    if node.backups.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+        return Err("BUSY too many backup requests are in progress: try again".to_owned());
+    }
+    let of_thread = Arc::clone(&node);
+    let run = move || {
+        let result = serve(&of_thread);
+        of_thread.backups.requests.fetch_sub(1, Ordering::Relaxed);
+        deliver(&of_thread, result);
+    };
+    std::thread::Builder::new().name("backup".into()).spawn(run).map(drop).map_err(|why| {
         node.backups.requests.fetch_sub(1, Ordering::Relaxed);
-        error(&format!("ERR a thread cannot be started: {why}"))
+        format!("ERR a thread cannot be started: {why}")
     })
 }
 

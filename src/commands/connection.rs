@@ -78,6 +78,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.reply_mode = ReplyMode::On;
     client.no_evict = false;
     client.no_touch = false;
+    client.wanted_rdb = None;
     client.stop_tracking();
     writer::simple(context.out, "RESET");
     Answer::Done

@@ -464,6 +464,9 @@ impl Driver {
         outbox.dials.drain(..).for_each(|dial| self.dial(dial));
         outbox.operations.drain(..).for_each(|operation| self.operate(operation));
         outbox.user_changes.drain(..).for_each(|change| self.change_users(change));
+        while let Some(request) = self.shard.take_rdb_request() {
+            crate::backup::rdb_download::begin(Arc::clone(&self.node), request);
+        }
         if std::mem::take(&mut outbox.shutdown) {
             self.node.enter(Phase::Draining);
         }

@@ -429,6 +429,16 @@ impl Clients {
         self.mark_dirty(index);
     }
 
+    /// Sends some bytes of the first outstanding reply, which is too long to wait for.
+    pub(super) fn send_part_of_reply(&mut self, index: u32, slot: u32, bytes: &[u8]) {
+        let replies = &mut self.sessions.get_mut(index).requester.replies;
+        assert!(replies.is_next(slot), "the earlier replies are in the output");
+        // The output does not wait for the rest of its burst.
+        replies.begin_burst();
+        replies.output_mut().extend_from_slice(bytes);
+        self.mark_dirty(index);
+    }
+
     /// Like `close_after_replies`, for all sessions.
     pub fn close_all_after_replies(&mut self) {
         for index in self.indexes() {
@@ -459,7 +469,7 @@ impl Clients {
     }
 
     /// Closes a client that has exceeded its output limit.
-    fn close_slow(&mut self, core: &mut Core, index: u32) {
+    pub(super) fn close_slow(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
         if !session.closed {
             let Requester { client, replies, .. } = &session.requester;

@@ -37,6 +37,7 @@ mod permissions;
 mod queued_listings;
 mod range;
 mod range_pages;
+mod rdb_download;
 mod referral;
 pub mod remote;
 pub mod rounds;
@@ -86,6 +87,8 @@ pub struct Routing {
     /// Admin requests that wait for the control plane.
     operations: Slab<(ReplyTo, Protocol)>,
     pub(in crate::shard) function_reads: functions::LibraryReads,
+    /// The RDB files that clients of this core wait for.
+    pub(super) downloads: Vec<super::rdb_downloads::Download>,
     /// Commands for this core itself, deferred until its clients are no longer borrowed.
     due: VecDeque<Parked>,
     /// A buffer for replies that are written before their destination is known.
@@ -105,6 +108,7 @@ impl Routing {
             parts: PeerParts::default(),
             operations: Slab::default(),
             function_reads: functions::LibraryReads::default(),
+            downloads: Vec::new(),
             due: VecDeque::new(),
             scratch: Vec::new(),
             name: Vec::new(),

@@ -2,6 +2,7 @@
 
 mod files;
 mod live;
+mod redis_cli;
 mod source_server;
 mod streams;
 
@@ -70,8 +71,11 @@ fn succeeds(output: &Output) -> String {
 
 fn exported(directory: &Path, port: u16) -> Contents {
     succeeds(&command(directory, port, "export out.rdb").output().expect("it starts"));
-    let bytes = std::fs::read(directory.join("out.rdb")).expect("it was written");
-    let (mut reader, mut contents) = (Reader::new(&bytes[..], LIMITS).expect("it has a header"), Contents::new());
+    contents_of(&std::fs::read(directory.join("out.rdb")).expect("it was written"))
+}
+
+fn contents_of(file: &[u8]) -> Contents {
+    let (mut reader, mut contents) = (Reader::new(file, LIMITS).expect("it has a header"), Contents::new());
     while let Some(entry) = reader.next_entry().expect("the file is whole") {
         let content = (entry.expires_ms, in_order(entry.value.expect("it is supported")));
         assert!(contents.insert((entry.database, entry.key), content).is_none(), "a key is there twice");

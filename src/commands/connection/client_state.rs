@@ -19,6 +19,7 @@ use crate::commands::table::Command;
 use crate::commands::transactions::Transaction;
 use crate::config::Config;
 use crate::config::runtime::{CommandOrder, TransactionMode};
+use crate::node::shared::rdb_download::RdbContent;
 use crate::node::shared::users::UserId;
 
 /// `CLIENT REPLY`.
@@ -73,6 +74,8 @@ pub struct ClientState {
     pub(crate) is_monitor: bool,
     /// The number of its last command that was shown to the monitors.
     pub(crate) last_monitored: u64,
+    /// The file that SYNC returns, after `REPLCONF rdb-only 1`.
+    pub(crate) wanted_rdb: Option<RdbContent>,
     /// The weakest guarantee of its earlier writes, if below the current quorums.
     pub promised: Promised,
     /// `AUTH` was given or is not needed.
@@ -146,6 +149,7 @@ impl ClientState {
             is_blocked: false,
             is_monitor: false,
             last_monitored: 0,
+            wanted_rdb: None,
             promised: Promised::default(),
             authenticated,
             user: None,

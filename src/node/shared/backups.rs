@@ -21,7 +21,7 @@ pub(crate) struct Backups {
     pub(crate) uploaded_bytes: AtomicU64,
     /// Held during a run.
     pub(crate) running: Mutex<()>,
-    /// The DYN.ADMIN BACKUP requests in progress.
+    /// The DYN.ADMIN BACKUP requests and the RDB downloads in progress.
     pub(crate) requests: AtomicUsize,
     errors: Mutex<BackupErrors>,
     /// The time and the error of this node's last deletion of old backups, if that has failed.

@@ -105,7 +105,9 @@ impl<D: Disk> Dispatch<'_, D> {
         if self.answers_as_loading(row) {
             return Ok(Destination::Here);
         }
-        self.admit(row, args)?;
+        if let Err(refusal) = self.admit(row, args) {
+            return self.try_rdb_download(row, args, refusal).map(|()| Destination::Here);
+        }
         if self.requester.client.transaction.is_some() && self.takes_into_transaction(row, args)? {
             return Ok(Destination::Elsewhere);
         }

@@ -238,6 +238,7 @@ impl Selector {
                 keys(self.allows_prefix(b"", Permissions::READ), 3)
             }
             Some(Command::DynBackup) if args.len() > 1 => keys(self.allows_prefix(b"", Permissions::READ), 1),
+            None if row.name == "sync" => keys(self.allows_prefix(b"", Permissions::READ), 0),
             Some(Command::Publish | Command::SPublish) => channels(1..2, false),
             Some(Command::Subscribe | Command::SSubscribe) => channels(1..args.len(), false),
             Some(Command::PSubscribe) => channels(1..args.len(), true),
