@@ -15,14 +15,19 @@ use crate::node::shared::event_queue::{self, Events, UncommittedBytes};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Awaited {
     Log(Commit),
-    /// A read of the key with this hash, which tells whether the event has happened.
-    Read(u128),
+    /// A read that tells whether the event has happened.
+    Read(Reservation),
 }
+
+/// The place of an event in the order of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) struct Reservation(u64);
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     pending: Vec<(Option<Awaited>, Events)>,
     has_ready: bool,
+    reservations: u64,
     /// The size of the pending events.
     bytes: usize,
     bytes_max: usize,
@@ -54,15 +59,18 @@ impl Notifier {
     }
 
     /// Keeps the place of an event that may have happened, and so holds back the later events of its key.
-    pub(in crate::shard) fn reserve(&mut self, hash: u128, event: Events) {
+    pub(in crate::shard) fn reserve(&mut self, event: Events) -> Reservation {
+        self.reservations += 1;
+        let reservation = Reservation(self.reservations);
         if self.bytes < self.bytes_max {
-            self.push(Some(Awaited::Read(hash)), event);
+            self.push(Some(Awaited::Read(reservation)), event);
         }
+        reservation
     }
 
-    /// Puts the real events, if there are any, into the first such place of a key.
-    pub(in crate::shard) fn settle(&mut self, hash: u128, mut events: Events) {
-        let Some(place) = self.pending.iter_mut().find(|(after, _)| *after == Some(Awaited::Read(hash))) else {
+    /// Puts the real events, if there are any, into a reserved place.
+    pub(in crate::shard) fn settle(&mut self, reservation: Reservation, mut events: Events) {
+        let Some(place) = self.pending.iter_mut().find(|(after, _)| *after == Some(Awaited::Read(reservation))) else {
             return self.commit(None, events);
         };
         events.charge_to(None);
@@ -91,7 +99,10 @@ impl Notifier {
     pub(in crate::shard) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
         self.has_ready |= !self.pending.is_empty();
         self.pending.retain_mut(|(after, _)| {
-            let has_ended = |awaited: &mut Awaited| matches!(*awaited, Awaited::Log(commit) if commit.instance == ended.instance && commit <= ended);
+            let has_ended = |awaited: &mut Awaited| match *awaited {
+                Awaited::Log(commit) => commit.instance == ended.instance && commit <= ended,
+                Awaited::Read(_) => false,
+            };
             after.take_if(has_ended).is_none() || is_durable
         });
     }

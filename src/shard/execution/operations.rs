@@ -14,7 +14,7 @@ use super::own_writes::OwnWrite;
 use super::owned_key::OwnedKey;
 use super::paxos::{LoneWrite, Round};
 use super::protocol_requests::quorum;
-use super::removals::RemovedKey;
+use super::removals::{OverwrittenKey, RemovedKey};
 use super::request::{Parked, ReplyBytes, ReplyTo, Target};
 use super::transaction::TransactionRequest;
 use super::trees::RecordOperation;
@@ -89,7 +89,7 @@ pub(super) enum Purpose {
     /// A read of a key that this replica has expired or evicted.
     Removal(Box<RemovedKey>),
     /// A read of a key whose value may have expired, before a blind write replaces that.
-    Overwritten(Box<OwnedKey>),
+    Overwritten(Box<OverwrittenKey>),
     Transaction(TransactionRequest),
 }
 

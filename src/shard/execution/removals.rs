@@ -31,6 +31,7 @@ use crate::config::EventClasses;
 use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::core::notifier::Reservation;
 
 /// The most reads of names, and of replicas, in flight.
 const IN_FLIGHT_MAX: usize = 64;
@@ -88,10 +89,19 @@ fn announce_expiry(core: &mut Core, name: &[u8], expires_at_ms: u64) {
     core.notifier.commit(None, event);
 }
 
-/// Ends the read of [`Execution::look_for_expiry`]. Its object is `None` if no majority has answered.
-pub(super) fn on_overwritten_read(core: &mut Core, key: &OwnedKey, object: Option<&ReadObject<'_>>) {
-    let event = object.and_then(recent_expiry_ms).map(|expires_at_ms| expiry_event(core, &key.name, expires_at_ms));
-    core.notifier.settle(key.hash, event.unwrap_or_default());
+/// The key of a blind write, while [`Execution::look_for_expiry`] reads it.
+#[derive(Debug)]
+pub(super) struct OverwrittenKey {
+    key: OwnedKey,
+    reservation: Reservation,
+}
+
+impl OverwrittenKey {
+    /// Ends the read. Its object is `None` if no majority has answered.
+    pub(super) fn on_read(&self, core: &mut Core, object: Option<&ReadObject<'_>>) {
+        let event = object.and_then(recent_expiry_ms).map(|at_ms| expiry_event(core, &self.key.name, at_ms));
+        core.notifier.settle(self.reservation, event.unwrap_or_default());
+    }
 }
 
 /// Announces the expiry in an object that a majority has returned.
@@ -204,8 +214,8 @@ impl<D: Disk> Execution<D> {
             }
         }
         let placeholder = expiry_event(core, key.bytes, 0);
-        core.notifier.reserve(key.hash, placeholder);
-        self.read_majority(core, *key, Purpose::Overwritten(Box::new(OwnedKey::of(key))));
+        let overwritten = OverwrittenKey { key: OwnedKey::of(key), reservation: core.notifier.reserve(placeholder) };
+        self.read_majority(core, *key, Purpose::Overwritten(Box::new(overwritten)));
     }
 
     /// Goes on with the engine's reports.

@@ -12,7 +12,6 @@ use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::shard::core::Core;
 use crate::shard::execution::conflict::Conflict;
 use crate::shard::execution::own_writes::{OwnWrite, Written, misses_own_write};
-use crate::shard::execution::removals::on_overwritten_read;
 use crate::shard::execution::request::{QueueId, Target};
 use crate::shard::execution::task::TaskKind;
 use crate::shard::execution::watches::ReadPoint;
@@ -98,7 +97,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
-            Purpose::Overwritten(key) => on_overwritten_read(core, &key, None),
+            Purpose::Overwritten(key) => key.on_read(core, None),
             Purpose::Removal(removed) => self.removals.on_replicas_read(core, *removed, None),
             Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) | Purpose::VersionedWrite(_) => {
                 self.fail(core, answers, QueueId::new(client, hash), to, failure)
@@ -154,7 +153,7 @@ impl<D: Disk> Execution<D> {
                 return self.removals.on_replicas_read(core, *removed, (reach == Reach::Owners).then_some(object));
             }
             Purpose::Overwritten(key) => {
-                return on_overwritten_read(core, &key, (reach == Reach::Owners).then_some(&object));
+                return key.on_read(core, (reach == Reach::Owners).then_some(&object));
             }
             Purpose::Reread if reach != Reach::Owners => return self.observers.watches.on_reread_failed(),
             Purpose::Reread => {
