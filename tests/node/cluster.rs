@@ -77,7 +77,9 @@ fn pipelined_reads_of_a_large_value_are_all_answered() {
     cluster.wait_members(&[0, 1], 2, 2);
     let mut client = cluster.client(0);
     client.set_timeout(Duration::from_secs(60));
-    client.command(&[b"SET", b"large", &vec![b'v'; 16 << 20]]).expect_ok();
+    // On a busy machine an unoptimised node takes so long for this value that its peer gives the link up.
+    let value = vec![b'v'; 16 << 20];
+    wait_until("the SET", || matches!(client.command(&[b"SET", b"large", &value]), Reply::Simple(_)));
     client.words("DYN.CONSISTENCY R 1").expect_ok();
     client.send(&b"STRLEN large\r\n".repeat(READS)).expect("the node reads");
     for _ in 0..READS {

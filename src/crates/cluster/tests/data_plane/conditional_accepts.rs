@@ -398,14 +398,17 @@ fn a_write_beside_a_full_replica_is_refused_unsent() {
 }
 
 #[test]
-fn a_write_beyond_the_limit_of_a_batch_is_refused_unsent() {
-    let mut world = world_of(3);
-    world.sent.clear();
-    let value = vec![b'x'; 16 << 10];
-    let options = WriteOptions { value: Some(&value), context: Some(Context::default()), ..WriteOptions::default() };
-    let client = world.accept_if_unchanged(0, KEY, &options, None);
-    world.end_turn(0);
-    assert!(is_refused(&world, client) && world.sent.is_empty());
+fn only_a_write_beyond_the_limit_of_a_batch_is_refused_unsent() {
+    for (bytes, is_beyond) in [(47 << 10, false), (48 << 10, true)] {
+        let mut world = world_of(3);
+        world.sent.clear();
+        let value = vec![b'x'; bytes];
+        let options =
+            WriteOptions { value: Some(&value), context: Some(Context::default()), ..WriteOptions::default() };
+        let client = world.accept_if_unchanged(0, KEY, &options, None);
+        world.end_turn(0);
+        assert_eq!((is_refused(&world, client), world.sent.is_empty()), (is_beyond, is_beyond));
+    }
 }
 
 #[test]
