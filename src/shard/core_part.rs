@@ -100,6 +100,7 @@ impl<D: Disk> Shard<D> {
             }
         }
         for index in kill {
+            self.abort_rdb_download(index);
             self.clients.close_after_replies(index);
             self.unblock_session(index);
         }

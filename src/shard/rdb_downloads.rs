@@ -3,7 +3,7 @@
 //! Invariant: a download holds a reply slot until its last byte is in the output. So its session stays, and no other reply
 //! or message gets into the file.
 
-use std::sync::mpsc::{Receiver, TryRecvError};
+use std::sync::mpsc::TryRecvError;
 
 use annulus_engine::Disk;
 
@@ -11,33 +11,25 @@ use super::Shard;
 use super::clients::Clients;
 use super::core::Core;
 use super::execution::Answers;
-use super::execution::request::{Reply, ReplyTo};
+use super::execution::request::Reply;
+use super::routing::rdb_download::Download;
+use crate::commands::client_state::ClientState;
+use crate::commands::table;
 use crate::limits;
-use crate::node::shared::rdb_download::{CHUNK_BYTES, CHUNKS_MAX, RdbContent, RdbRequest};
+use crate::node::Phase;
+use crate::node::shared::rdb_download::{CHUNK_BYTES, CHUNKS_MAX, RdbRequest};
 
 /// A core with downloads looks for their chunks this often.
 pub(super) const POLL_US: u64 = 2000;
 
-pub(super) struct Download {
-    session: u32,
-    slot: u32,
-    to: ReplyTo,
-    /// The thread's end, until the client's earlier commands have ended.
-    request: Option<RdbRequest>,
-    chunks: Receiver<Vec<u8>>,
-    /// Since when the client's output has been full, on the steady clock.
-    full_since_us: Option<u64>,
-}
-
 impl Download {
-    pub(super) fn new(session: u32, slot: u32, to: ReplyTo, content: RdbContent) -> Self {
-        let (request, chunks) = RdbRequest::new(content);
-        Self { session, slot, to, request: Some(request), chunks, full_since_us: None }
-    }
-
     /// Moves chunks to the client's output. Returns whether the download has ended.
     fn feed(&mut self, core: &mut Core, clients: &mut Clients) -> bool {
         if clients.session(self.session).connection.is_none() {
+            return true;
+        }
+        if core.node.phase() != Phase::Ready || !may_download(&clients.session(self.session).requester.client) {
+            clients.close_now(core, self.session);
             return true;
         }
         while clients.session(self.session).requester.replies.unread_bytes() < CHUNKS_MAX * CHUNK_BYTES {
@@ -56,7 +48,20 @@ impl Download {
     }
 }
 
+/// A user may be deleted or changed during a download.
+fn may_download(client: &ClientState) -> bool {
+    let sync = || table::resolve_full_name(b"sync").expect("the table has it");
+    client.restricted_user().is_none_or(|user| user.check(sync(), &[b"sync"]).is_ok())
+}
+
 impl<D: Disk> Shard<D> {
+    /// Closes a session at once if it has a download, which CLIENT KILL does not wait for.
+    pub(super) fn abort_rdb_download(&mut self, session: u32) {
+        if self.routing.downloads.iter().any(|download| download.session == session) {
+            self.clients.close_now(&mut self.core, session);
+        }
+    }
+
     /// A download whose thread the driver has to start.
     #[inline]
     pub(crate) fn take_rdb_request(&mut self) -> Option<RdbRequest> {

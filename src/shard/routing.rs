@@ -37,7 +37,7 @@ mod permissions;
 mod queued_listings;
 mod range;
 mod range_pages;
-mod rdb_download;
+pub(in crate::shard) mod rdb_download;
 mod referral;
 pub mod remote;
 pub mod rounds;
@@ -88,7 +88,7 @@ pub struct Routing {
     operations: Slab<(ReplyTo, Protocol)>,
     pub(in crate::shard) function_reads: functions::LibraryReads,
     /// The RDB files that clients of this core wait for.
-    pub(super) downloads: Vec<super::rdb_downloads::Download>,
+    pub(super) downloads: Vec<rdb_download::Download>,
     /// Commands for this core itself, deferred until its clients are no longer borrowed.
     due: VecDeque<Parked>,
     /// A buffer for replies that are written before their destination is known.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use annulus_rdb::{Limits, Reader, Value, Writer};
+use annulus_rdb::{Limits, Reader, Unsupported, Value, Writer};
 use support::directory::Directory;
 use support::figures::Figures;
 use support::node::{Options, binary};
@@ -74,9 +74,13 @@ fn exported(directory: &Path, port: u16) -> Contents {
     contents_of(&std::fs::read(directory.join("out.rdb")).expect("it was written"))
 }
 
+/// The keys of a file, without its function libraries.
 fn contents_of(file: &[u8]) -> Contents {
     let (mut reader, mut contents) = (Reader::new(file, LIMITS).expect("it has a header"), Contents::new());
     while let Some(entry) = reader.next_entry().expect("the file is whole") {
+        if matches!(entry.value, Err(Unsupported::Function)) {
+            continue;
+        }
         let content = (entry.expires_ms, in_order(entry.value.expect("it is supported")));
         assert!(contents.insert((entry.database, entry.key), content).is_none(), "a key is there twice");
     }

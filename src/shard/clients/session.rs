@@ -71,7 +71,7 @@ pub(crate) struct Barriers {
     pub(crate) write: u32,
     /// Behind a command on all keys.
     pub(crate) listing: u32,
-    /// Behind a reply that has several slots.
+    /// Behind a reply that no push may interrupt: one with several slots, or an RDB file.
     pub(crate) reply_parts: u32,
     /// The barrier at which the client's next command waits.
     pub(crate) awaited: u32,

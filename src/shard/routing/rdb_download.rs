@@ -1,14 +1,28 @@
 //! REPLCONF and SYNC, as `redis-cli --rdb` sends them. A replica sends no `rdb-only`, and so stays refused.
 
+use std::sync::mpsc::Receiver;
+
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
 use super::dispatch::{Dispatch, DispatchResult};
 use crate::commands::table::Row;
 use crate::commands::{Args, transactions};
-use crate::node::shared::rdb_download::RdbContent;
+use crate::node::shared::rdb_download::{RdbContent, RdbRequest};
+use crate::shard::execution::request::ReplyTo;
 use crate::shard::jobs::io::ErrorReply;
-use crate::shard::rdb_downloads::Download;
+
+/// A client's file. `shard/rdb_downloads.rs` passes its chunks on.
+pub(in crate::shard) struct Download {
+    pub(in crate::shard) session: u32,
+    pub(in crate::shard) slot: u32,
+    pub(in crate::shard) to: ReplyTo,
+    /// The thread's end, until the client's earlier commands have ended.
+    pub(in crate::shard) request: Option<RdbRequest>,
+    pub(in crate::shard) chunks: Receiver<Vec<u8>>,
+    /// Since when the client's output has been full, on the steady clock.
+    pub(in crate::shard) full_since_us: Option<u64>,
+}
 
 /// The file that a client wants after a REPLCONF, if that has only the options of `redis-cli`.
 fn after_replconf(mut wanted: Option<RdbContent>, options: Args<'_>) -> Option<Option<RdbContent>> {
@@ -59,7 +73,16 @@ impl<D: Disk> Dispatch<'_, D> {
         let slot = requester.replies.next_slot();
         let to = requester.reserve();
         requester.replies.exempt_last_from_timing();
+        requester.barriers.reply_parts = requester.replies.next_slot();
         requester.closing = true;
-        self.routing.downloads.push(Download::new(requester.index, slot, to, content));
+        let (session, (request, chunks)) = (requester.index, RdbRequest::new(content));
+        self.routing.downloads.push(Download {
+            session,
+            slot,
+            to,
+            request: Some(request),
+            chunks,
+            full_since_us: None,
+        });
     }
 }

@@ -1,6 +1,6 @@
 //! `redis-cli --rdb`.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
@@ -8,12 +8,13 @@ use std::time::Duration;
 use annulus_rdb::Value;
 use support::conda_program;
 use support::directory::Directory;
-use support::node::Options;
+use support::node::{Node, Options};
 use support::wait_until;
 
 use super::{Contents, IN_2100_MS, command, contents_of, save, succeeds, values};
 use crate::relayed_cluster::Cluster;
 
+const LARGE_KEYS: usize = 24;
 const DOWNLOAD: &str = "REPLCONF capa eof rdb-only 1\r\nSYNC\r\n";
 
 fn send(port: u16, commands: &str) -> TcpStream {
@@ -97,23 +98,64 @@ fn a_replica_and_a_user_who_may_not_read_all_keys_get_no_file() {
     }
 }
 
+/// Starts a node whose file is larger than the buffers of a socket.
+fn node_with_large_file(directory: &Directory) -> Node {
+    let node = Options::new(directory.path()).start();
+    let mut client = node.client();
+    for number in 0..LARGE_KEYS {
+        client.command(&[b"SET", format!("{number}").as_bytes(), &vec![b'v'; 1 << 20]]).expect_ok();
+    }
+    node
+}
+
+/// Sends some commands, and reads until the first value of the file. Returns the connection and those bytes.
+fn begin_download(port: u16, before: &str) -> (TcpStream, Vec<u8>) {
+    let (mut socket, mut first) = (send(port, &format!("{before}{DOWNLOAD}")), vec![0; 4096]);
+    socket.read_exact(&mut first).expect("the file begins");
+    (socket, first)
+}
+
 #[test]
 fn clients_that_do_not_read_are_limited_and_their_close_ends_their_downloads() {
     let directory = Directory::new("migration-sync-unread");
-    let node = Options::new(directory.path()).start();
-    let mut client = node.client();
-    for number in 0..24 {
-        client.command(&[b"SET", format!("{number}").as_bytes(), &vec![b'v'; 1 << 20]]).expect_ok();
-    }
-    let begun = |_| {
-        let mut socket = send(node.port, DOWNLOAD);
-        assert!(Read::by_ref(&mut socket).take(100).read_to_end(&mut Vec::new()).is_ok_and(|bytes| bytes == 100));
-        socket
-    };
-    let unread: Vec<TcpStream> = (0..4).map(begun).collect();
+    let node = node_with_large_file(&directory);
+    let unread: Vec<_> = (0..4).map(|_| begin_download(node.port, "")).collect();
     assert!(replies(node.port, DOWNLOAD).starts_with(b"+OK\r\n-BUSY "));
     drop(unread);
     wait_until("another download", || {
-        file_in(&replies(node.port, DOWNLOAD)).is_some_and(|file| contents_of(file).len() == 24)
+        file_in(&replies(node.port, DOWNLOAD)).is_some_and(|file| contents_of(file).len() == LARGE_KEYS)
     });
+}
+
+#[test]
+fn a_download_ends_when_its_client_is_killed_or_loses_its_rights() {
+    let directory = Directory::new("migration-sync-killed");
+    let node = node_with_large_file(&directory);
+    let mut operator = node.client();
+    for command in ["CLIENT KILL USER reader", "ACL SETUSER reader resetkeys ~a*", "ACL DELUSER reader"] {
+        operator.words("ACL SETUSER reader reset on >secret +@all ~*").expect_ok();
+        let (mut socket, mut received) = begin_download(node.port, "AUTH reader secret\r\n");
+        operator.words(command);
+        wait_until(command, || !operator.words("CLIENT LIST").to_string().contains("cmd=sync"));
+        // The connection may end with a reset.
+        let _ = socket.read_to_end(&mut received);
+        assert!(received.len() < LARGE_KEYS << 20, "{command}");
+    }
+}
+
+#[test]
+fn no_invalidation_gets_into_the_file() {
+    let directory = Directory::new("migration-sync-tracking");
+    let node = node_with_large_file(&directory);
+    let (mut socket, mut received) = begin_download(node.port, "HELLO 3\r\nCLIENT TRACKING on\r\nGET a\r\n");
+    // This client's invalidation is held back behind its BLPOP, and overtakes that after the same time.
+    let mut waiter = send(node.port, "HELLO 3\r\nCLIENT TRACKING on\r\nGET b\r\nBLPOP list 0\r\n");
+    wait_until("the BLPOP", || node.client().words("CLIENT LIST").to_string().contains("cmd=blpop"));
+    node.client().words("MSET a 1 b 1").expect_ok();
+    BufReader::new(&mut waiter).read_until(b'>', &mut Vec::new()).unwrap();
+    socket.read_to_end(&mut received).unwrap();
+    let start = received.windows(9).position(|part| part == b"REDIS0010").unwrap();
+    let header = received[..start].rsplit(|byte| *byte == b'$').next().unwrap();
+    let bytes: usize = str::from_utf8(header).unwrap().trim_end().parse().unwrap();
+    assert_eq!(contents_of(&received[start..start + bytes]).len(), LARGE_KEYS);
 }
