@@ -60,7 +60,8 @@ fn redis_cli_downloads_the_keys_and_the_functions_of_a_cluster() {
     assert_eq!(cluster.client(0).command(&[b"FUNCTION", b"LOAD", library]).bytes(), b"shop");
 
     for (flag, expected) in [("--rdb", contents), ("--functions-rdb", Contents::new())] {
-        let path = directory.join("out.rdb");
+        // redis-cli does not truncate an existing file.
+        let path = directory.join(format!("out{flag}"));
         succeeds(&Command::new(&redis_cli).args(["-p", &port.to_string(), flag]).arg(&path).output().unwrap());
         let file = std::fs::read(path).unwrap();
         assert!(contents_of(&file) == expected, "{flag}");
