@@ -1,7 +1,7 @@
 //! The thread of a `redis-cli --rdb`. It writes the keys of one cut into a temporary RDB file, and then sends that.
 //!
-//! The file comes first because the reply begins with its length, its version depends on its values, and a lost cut
-//! makes it begin again. A slow client therefore holds no cut.
+//! The file comes first because its version depends on its values, and a lost cut makes it begin again. A slow client
+//! therefore holds no cut.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -23,6 +23,8 @@ use crate::node::shared::rdb_download::{CHUNK_BYTES, RdbContent, RdbRequest};
 
 /// A client that waits for its file gets a newline this often, as from Redis.
 const KEEPALIVE: Duration = Duration::from_secs(1);
+/// The length of the mark that ends a file, as in Redis' diskless replication.
+const MARK_BYTES: usize = 40;
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
@@ -112,15 +114,20 @@ impl Download<'_> {
         }
     }
 
-    /// Sends the file's length and its bytes. Returns the length.
+    /// Sends the file between two copies of a random mark, and returns its length. Every client that knows `rdb-only`
+    /// knows this form, and only with it does `redis-cli` truncate an existing file.
     fn send(&self, mut file: File) -> Result<u64, Failure> {
+        let mut random = [0; MARK_BYTES / 2];
+        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
+        let mark = random.map(|byte| format!("{byte:02x}")).concat();
         let bytes = file.metadata()?.len();
         file.rewind()?;
-        let mut chunk = format!("${bytes}\r\n").into_bytes();
+        let mut rest = file.chain(mark.as_bytes());
+        let mut chunk = format!("$EOF:{mark}\r\n").into_bytes();
         while !chunk.is_empty() {
             self.chunks.send(chunk).map_err(|_| Failure::ClientGone)?;
             chunk = Vec::with_capacity(CHUNK_BYTES);
-            file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            rest.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
         }
         Ok(bytes)
     }

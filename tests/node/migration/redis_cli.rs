@@ -31,12 +31,12 @@ fn replies(port: u16, commands: &str) -> Vec<u8> {
     replies
 }
 
-/// The file in some replies, which must end with it.
-fn file_in(replies: &[u8]) -> Option<&[u8]> {
-    let mut parts = replies.splitn(2, |byte| *byte == b'$').nth(1)?.splitn(2, |byte| *byte == b'\n');
-    let (length, file) = (parts.next()?, parts.next()?);
-    assert_eq!(length, format!("{}\r", file.len()).as_bytes());
-    Some(file)
+/// The file in some replies, and the bytes that follow its last mark.
+fn file_in(replies: &[u8]) -> Option<(&[u8], &[u8])> {
+    let find = |bytes: &[u8], wanted: &[u8]| bytes.windows(wanted.len()).position(|part| part == wanted);
+    let (mark, rest) = replies[find(replies, b"$EOF:")? + 5..].split_at(40);
+    let (file, rest) = rest[2..].split_at(find(&rest[2..], mark)?);
+    Some((file, &rest[mark.len()..]))
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn redis_cli_downloads_the_keys_and_the_functions_of_a_cluster() {
     assert_eq!(cluster.client(0).command(&[b"FUNCTION", b"LOAD", library]).bytes(), b"shop");
 
     for (flag, expected) in [("--rdb", contents), ("--functions-rdb", Contents::new())] {
-        // redis-cli does not truncate an existing file.
-        let path = directory.join(format!("out{flag}"));
+        // The second, shorter file replaces the first.
+        let path = directory.join("out.rdb");
         succeeds(&Command::new(&redis_cli).args(["-p", &port.to_string(), flag]).arg(&path).output().unwrap());
         let file = std::fs::read(path).unwrap();
         assert!(contents_of(&file) == expected, "{flag}");
@@ -76,7 +76,9 @@ fn the_file_has_the_earlier_writes_of_its_connection_and_is_its_last_reply() {
     let replies = replies(node.port, &format!("SET a 1\r\n{DOWNLOAD}SET b 1\r\n"));
     assert!(replies.starts_with(b"+OK\r\n+OK\r\n"));
     let expected = Contents::from([((0, b"a".to_vec()), (None, Value::String(b"1".to_vec())))]);
-    assert_eq!(contents_of(file_in(&replies).unwrap()), expected);
+    let (file, rest) = file_in(&replies).unwrap();
+    assert_eq!(contents_of(file), expected);
+    assert_eq!(rest, b"");
     assert_eq!(node.client().words("EXISTS b").to_string(), ":0");
 }
 
@@ -124,7 +126,7 @@ fn clients_that_do_not_read_are_limited_and_their_close_ends_their_downloads() {
     assert!(replies(node.port, DOWNLOAD).starts_with(b"+OK\r\n-BUSY "));
     drop(unread);
     wait_until("another download", || {
-        file_in(&replies(node.port, DOWNLOAD)).is_some_and(|file| contents_of(file).len() == LARGE_KEYS)
+        file_in(&replies(node.port, DOWNLOAD)).is_some_and(|(file, _)| contents_of(file).len() == LARGE_KEYS)
     });
 }
 
@@ -155,8 +157,5 @@ fn no_invalidation_gets_into_the_file() {
     node.client().words("MSET a 1 b 1").expect_ok();
     BufReader::new(&mut waiter).read_until(b'>', &mut Vec::new()).unwrap();
     socket.read_to_end(&mut received).unwrap();
-    let start = received.windows(9).position(|part| part == b"REDIS0010").unwrap();
-    let header = received[..start].rsplit(|byte| *byte == b'$').next().unwrap();
-    let bytes: usize = str::from_utf8(header).unwrap().trim_end().parse().unwrap();
-    assert_eq!(contents_of(&received[start..start + bytes]).len(), LARGE_KEYS);
+    assert_eq!(contents_of(file_in(&received).unwrap().0).len(), LARGE_KEYS);
 }
