@@ -10,6 +10,8 @@ use mlua::{Error, IntoLua, Lua, Result, Value};
 const TEXT_BYTES_MAX: usize = 16 << 10;
 /// How far up the stack the script's own code is looked for.
 const FRAMES_MAX: usize = 8;
+/// What Lua itself raises at its memory limit.
+const OUT_OF_MEMORY: &str = "not enough memory";
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -69,6 +71,7 @@ pub(crate) fn uncaught(lua: &Lua, raised: Value) -> Error {
             Ok(Value::String(text)) if !text.as_bytes().is_empty() => error_reply(text.as_bytes()),
             _ => Error::runtime("unknown error"),
         },
+        Value::String(text) if text == OUT_OF_MEMORY => Error::MemoryError(OUT_OF_MEMORY.into()),
         Value::Boolean(truth) => Error::runtime(truth),
         other => match lua.coerce_string(other.clone()) {
             Ok(Some(text)) => Error::runtime(shortened(&text.as_bytes())),

@@ -2,7 +2,7 @@
 
 use crate::failure;
 use crate::run::Run;
-use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
+use mlua::{BorrowedBytes, Error, Function, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
 use std::fmt::Display;
 use std::rc::Rc;
 
@@ -22,12 +22,7 @@ impl Library<'_> {
         name: &'static str,
         body: impl Fn(&Native<'_>) -> Result<R> + 'static,
     ) -> Result<()> {
-        let run = Rc::clone(self.run);
-        let function = self.lua.create_function(move |lua, arguments: MultiValue| {
-            run.spend(arguments.len())?;
-            body(&Native { lua, run: &run, name, arguments })
-        })?;
-        self.table.raw_set(name, function)
+        self.table.raw_set(name, Native::function(self.lua, self.run, name, body)?)
     }
 }
 
@@ -40,6 +35,20 @@ pub(crate) struct Native<'a> {
 }
 
 impl Native<'_> {
+    /// Makes a Lua function, whose messages have this name.
+    pub(crate) fn function<R: IntoLuaMulti>(
+        lua: &Lua,
+        run: &Rc<Run>,
+        name: &'static str,
+        body: impl Fn(&Native<'_>) -> Result<R> + 'static,
+    ) -> Result<Function> {
+        let run = Rc::clone(run);
+        lua.create_function(move |lua, arguments: MultiValue| {
+            run.spend(arguments.len())?;
+            body(&Native { lua, run: &run, name, arguments })
+        })
+    }
+
     pub(crate) fn value(&self, position: usize) -> &Value {
         self.arguments.get(position - 1).unwrap_or(&Value::Nil)
     }
@@ -77,13 +86,16 @@ impl Native<'_> {
 
     /// Checks size and time before a buffer of `length` bytes grows by `more`.
     pub(crate) fn check_growth(&self, length: usize, more: usize) -> Result<()> {
-        let bytes_max = self.run.buffer_bytes_max;
-        if length.saturating_add(more) > bytes_max {
-            return Err(
-                self.error(format!("'{}' needs more than {bytes_max} bytes, its share of memory-limit", self.name))
-            );
+        if length.saturating_add(more) > self.run.buffer_bytes_max {
+            return Err(self.too_large());
         }
         self.run.spend_bytes(more)
+    }
+
+    /// The error for a buffer beyond that size.
+    pub(crate) fn too_large(&self) -> Error {
+        let bytes_max = self.run.buffer_bytes_max;
+        self.error(format!("'{}' needs more than {bytes_max} bytes, its share of memory-limit", self.name))
     }
 
     pub(crate) fn append(&self, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {

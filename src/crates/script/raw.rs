@@ -4,10 +4,12 @@
 
 #![allow(unsafe_code)] // SAFETY: proofs at each block.
 
+pub(crate) mod command;
+
 use crate::{Call, Host};
 use mlua::{Lua, RegistryKey, Result, Value, ffi};
 use std::cell::Cell;
-use std::ffi::{CStr, c_int};
+use std::ffi::c_int;
 use std::ptr::NonNull;
 
 /// Lends a run's host to Lua functions, which outlive the run.
@@ -50,24 +52,6 @@ pub(crate) fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: 
             push_strings(state, call.keys);
             push_strings(state, call.arguments);
             ffi::lua_call(state, 3, 2);
-        })
-    }
-}
-
-/// An array of strings.
-pub(crate) fn strings(lua: &Lua, strings: &[&[u8]]) -> Result<Value> {
-    // SAFETY: as in `enter`.
-    unsafe { lua.exec_raw((), |state| push_strings(state, strings)) }
-}
-
-/// A table whose only field is a string, such as `{ok = "OK"}`.
-pub(crate) fn tagged_string(lua: &Lua, tag: &CStr, string: &[u8]) -> Result<Value> {
-    // SAFETY: as in `enter`.
-    unsafe {
-        lua.exec_raw((), |state| {
-            ffi::lua_createtable(state, 0, 1);
-            ffi::lua_pushlstring(state, string.as_ptr().cast(), string.len());
-            ffi::lua_setfield(state, -2, tag.as_ptr());
         })
     }
 }

@@ -1,17 +1,13 @@
 //! RESP replies to Lua values and back, by the rules of Redis 7. No conversion calls a metamethod.
 
 use crate::native::{Native, Shape, as_number};
-use crate::raw;
-use crate::run::Run;
+use crate::run::{Run, STEPS_PER_ELEMENT};
 use crate::{Protocol, number};
 use annulus_net::resp::{reader, writer};
 use mlua::{Error, IntoLua, Lua, LuaString, Result, Table, Value};
 
 /// Maximum table nesting. Other cores must be able to parse the reply, also inside the reply to EXEC.
 const DEPTH_MAX: usize = reader::NESTING_MAX - 2;
-const STEPS_PER_ELEMENT: usize = 10;
-/// An array of up to so many strings is converted without a check of the time limit between them.
-const STRINGS_AT_ONCE: usize = 1024;
 
 /// The fields that give a returned table its type. Each lookup by a `&str` would cost a protected call.
 pub(crate) struct Tags {
@@ -54,7 +50,7 @@ pub(crate) fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
         b'#' => Ok(Value::Boolean(line == b"t")),
         b':' => well_formed(reader::read_integer(reply)).map(Value::Integer),
         b'$' => native.string(well_formed(reader::read_bulk(reply))?),
-        b'+' => raw::tagged_string(lua, c"ok", line),
+        b'+' => tagged(lua, "ok", native.string(line)?),
         b'-' | b'!' => tagged(lua, "err", native.string(well_formed(reader::read_error(reply))?)?),
         b'(' => tagged(lua, "big_number", native.string(line)?),
         b',' => tagged(lua, "double", well_formed(String::from_utf8_lossy(line).parse::<f64>().ok())?),
@@ -69,14 +65,6 @@ pub(crate) fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
 }
 
 fn read_aggregate(native: &Native<'_>, kind: u8, items: reader::Items<'_>) -> Result<Value> {
-    if kind == b'*'
-        && items.len() <= STRINGS_AT_ONCE
-        && let Some(strings) = items.clone().map(reader::read_bulk).collect::<Option<Vec<_>>>()
-    {
-        native.run.spend(strings.len() * STEPS_PER_ELEMENT)?;
-        native.run.spend_bytes(strings.iter().map(|string| string.len()).sum())?;
-        return raw::strings(native.lua, &strings);
-    }
     let table = native.lua.create_table()?;
     let mut items = items.map(|item| read(native, item));
     match kind {

@@ -8,6 +8,7 @@
 
 use crate::library::JsonSettings;
 use crate::raw::HostSlot;
+use crate::raw::command::Unanswered;
 use crate::{Host, Protocol, watchdog};
 use annulus_net::resp::writer;
 use mlua::{Error, HookTriggers, Lua, Result, Thread, VmState};
@@ -19,14 +20,15 @@ const STEPS_PER_CHECK: usize = 2000;
 const STEPS_PER_HOOK: u8 = 100;
 const BYTES_PER_STEP: usize = 32;
 const STEPS_PER_COMMAND: usize = 100;
-const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
+/// An element of a reply counts as so many steps.
+pub(crate) const STEPS_PER_ELEMENT: usize = 10;
 
 /// A script's request to its host.
 #[derive(Clone, Copy)]
 pub(crate) enum Request {
     /// `redis.call` or `redis.pcall`.
     Call,
-    /// `redis.acl_check_cmd`. The reply is 1, 0 or an error.
+    /// `redis.acl_check_cmd`. The reply is a boolean or an error.
     CheckPermission,
 }
 
@@ -43,12 +45,14 @@ pub(crate) struct Run {
     pub failed_line: Cell<Option<(&'static str, usize)>>,
     /// The longest reply, command or string that Rust builds for a script. Lua does not count such buffers.
     pub buffer_bytes_max: usize,
+    /// The reply to the last command, or else why it has none.
+    pub reply: RefCell<Vec<u8>>,
+    pub unanswered: Cell<Option<Unanswered>>,
     /// The script must end, whatever errors it catches.
     is_overdue: Cell<bool>,
     steps_per_hook: Cell<u8>,
     steps: Cell<usize>,
     host: HostSlot,
-    reply: RefCell<Vec<u8>>,
 }
 
 impl Run {
@@ -96,23 +100,22 @@ impl Run {
         self.host.with(ask).ok_or_else(|| Error::runtime("no script is running"))
     }
 
-    /// Lets the host serve a request about a command, and gives the reply to `read`.
-    pub(crate) fn call<T>(&self, request: Request, args: &[&[u8]], read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
-        self.spend(STEPS_PER_COMMAND)?;
-        let mut reply = self.reply.take();
+    /// Lets the host serve a request about a command, whose arguments have so many bytes.
+    pub(crate) fn call(&self, request: Request, args: &[&[u8]], bytes: usize, reply: &mut Vec<u8>) -> Result<()> {
+        self.spend(STEPS_PER_COMMAND + args.len() + bytes / BYTES_PER_STEP)?;
         self.use_host(|host| match request {
-            Request::Call => host.call(args, self.protocol.get(), &mut reply),
+            Request::Call => host.call(args, self.protocol.get(), reply),
             Request::CheckPermission => match host.may_call(args) {
-                Ok(is_allowed) => writer::integer(&mut reply, is_allowed.into()),
-                Err(text) => writer::error(&mut reply, text),
+                Ok(is_allowed) => writer::boolean(reply, Protocol::Resp3, is_allowed),
+                Err(text) => writer::error(reply, text),
             },
-        })?;
-        let value = read(&reply);
-        if reply.capacity() <= KEPT_REPLY_BYTES_MAX {
-            reply.clear();
-            self.reply.replace(reply);
-        }
-        value
+        })
+    }
+
+    /// Counts an element of a reply towards the next check of the time limit.
+    #[inline]
+    pub(crate) fn count_element(&self) {
+        self.steps.set(self.steps.get() + STEPS_PER_ELEMENT);
     }
 
     /// Counts work that Lua's hook does not see. Fails if the script is overdue.

@@ -14,6 +14,7 @@ impl Host for Mock {
         match args {
             [b"echo", text] => writer::bulk(out, text),
             [b"raw", reply] => out.extend_from_slice(reply),
+            [b"panic"] => panic!("the host's own panic"),
             [b"count", rest @ ..] => writer::integer(out, rest.len() as i64),
             _ => writer::error(out, "ERR Unknown Redis command called from script"),
         }
@@ -54,6 +55,26 @@ fn a_run_ends_in_one_of_three_ways() {
     ] {
         assert_eq!(eval(&mut interpreter, source, Protocol::Resp2, 0), (ended, reply.into()));
     }
+}
+
+#[test]
+fn a_reply_is_converted_alike_at_any_depth_and_length() {
+    let mut interpreter = Interpreter::default();
+    for depth in [0, 1, 7, 8, 9, 20] {
+        for bytes in [0, 3, 64 << 10] {
+            let string = format!("${bytes} {} ", "a".repeat(bytes));
+            let reply = format!("{}*5 :-7 $-1 +OK *0 {string}", "*1 ".repeat(depth));
+            let source = format!("return redis.call('raw', (('{reply}'):gsub(' ', '\\r\\n')))");
+            let (ended, returned) = eval(&mut interpreter, &source, Protocol::Resp2, usize::MAX);
+            assert!(ended == Ended::Returned && returned == reply.trim_end(), "{depth}, {bytes}");
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "the host's own panic")]
+fn a_script_does_not_catch_a_panic_of_its_host() {
+    eval(&mut Interpreter::default(), "return pcall(redis.call, 'panic')", Protocol::Resp2, 0);
 }
 
 /// Runs all scripts in one interpreter. Each reply must contain the text beside its script.
@@ -190,7 +211,7 @@ fn the_watchdog_ends_a_script_with_slow_instructions() {
 fn a_lower_memory_limit_holds_for_lua_and_for_buffers() {
     let mut interpreter = Interpreter::with_memory_limit(4 << 20);
     for (source, part) in [
-        ("local t = {} for i = 1, 1e6 do t[i] = i end", "not enough memory"),
+        ("local t = {} for i = 1, 1e6 do t[i] = i end", "not enough memory: a script's share of memory-limit"),
         ("return ('a'):rep(2^23)", "needs more than 4194304"),
         ("local s = ('a'):rep(2^20) return {s, s, s, s, s}", "larger than 4194304"),
         ("return #('a'):rep(2^21)", ":2097152"),

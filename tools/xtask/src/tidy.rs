@@ -22,7 +22,7 @@ const UNSAFE: &[&str] = &[
     "net/src/ring",
     "src/crates/cluster/tests/allocations.rs",
     "src/env/",
-    "src/crates/script/raw.rs",
+    "src/crates/script/raw",
     "src/crates/script/watchdog.rs",
     "tools/inspect/src/map.rs",
 ];

@@ -1,14 +1,13 @@
 //! The table `redis`, which Valkey names `server`: commands, replies and the log.
 
 use crate::failure::error_reply;
-use crate::native::{Library, Native, as_number};
-use crate::number::argument_text;
+use crate::native::{Library, Native};
+use crate::raw::command;
 use crate::reply::{self, tagged};
 use crate::run::Request;
 use crate::{Protocol, sha, sha_to_hex};
 use annulus_net::resp::reader;
 use mlua::{BorrowedBytes, Result, Value};
-use smallvec::SmallVec;
 
 /// The version that the server names in INFO and HELLO.
 const VERSION: &str = "7.4.0";
@@ -35,9 +34,8 @@ pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("VALKEY_VERSION", VALKEY_VERSION)?;
     library.table.raw_set("SERVER_NAME", "annulus")?;
     CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
-    library.define("call", |native| ask(native, Request::Call, |text| Err(error_reply(text))))?;
-    library
-        .define("pcall", |native| ask(native, Request::Call, |text| tagged(native.lua, "err", native.string(text)?)))?;
+    define_command(library, "call", Request::Call, raise)?;
+    define_command(library, "pcall", Request::Call, |native, text| tagged(native.lua, "err", native.string(text)?))?;
     library.define("error_reply", error_table)?;
     library.define("status_reply", status_table)?;
     library.define("sha1hex", sha1hex)?;
@@ -45,34 +43,27 @@ pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.define("setresp", set_protocol)?;
     library.define("set_repl", check_replication_flags)?;
     library.define("replicate_commands", |_| Ok(true))?;
-    library.define("acl_check_cmd", check_permission)?;
+    define_command(library, "acl_check_cmd", Request::CheckPermission, raise)?;
     library.define("breakpoint", |_| Ok(false))?;
     library.define("debug", |_| Ok(()))
 }
 
-fn check_permission(native: &Native<'_>) -> Result<bool> {
-    let verdict = ask(native, Request::CheckPermission, |text| Err(error_reply(text)))?;
-    Ok(as_number(&verdict) == Some(1.0))
+/// Defines a function that sends its arguments to the host as a command.
+fn define_command(
+    library: &Library<'_>,
+    name: &'static str,
+    request: Request,
+    on_error: fn(&Native<'_>, &[u8]) -> Result<Value>,
+) -> Result<()> {
+    let finish = move |native: &Native<'_>, reply: &[u8]| match reader::read_error(reply) {
+        Some(text) => on_error(native, text),
+        None => reply::read(native, reply),
+    };
+    library.table.raw_set(name, command::create(library.lua, library.run, name, request, finish)?)
 }
 
-/// Sends the function's arguments to the host as a command.
-fn ask(native: &Native<'_>, request: Request, on_error: impl FnOnce(&[u8]) -> Result<Value>) -> Result<Value> {
-    if native.arguments.is_empty() {
-        return on_error(b"ERR Please specify at least one argument for this redis lib call");
-    }
-    let mut command = SmallVec::<[BorrowedBytes; 6]>::new();
-    for argument in &native.arguments {
-        command.push(match (argument, as_number(argument)) {
-            (Value::String(string), _) => string.as_bytes(),
-            (_, Some(number)) => native.lua.create_string(argument_text(number))?.as_bytes(),
-            _ => return on_error(b"ERR Lua redis lib command arguments must be strings or integers"),
-        });
-    }
-    native.check_growth(0, command.iter().map(|argument| argument.len()).sum())?;
-    let args: SmallVec<[&[u8]; 8]> = command.iter().map(|argument| &**argument).collect();
-    native
-        .run
-        .call(request, &args, |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
+fn raise(_: &Native<'_>, text: &[u8]) -> Result<Value> {
+    Err(error_reply(text))
 }
 
 fn only_string(native: &Native<'_>) -> Option<BorrowedBytes> {
