@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 use mimalloc::MiMalloc;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-// SAFETY: this is the signature in `mimalloc.h`. The function has no precondition, and any thread may call it.
+// SAFETY: these are the signatures in `mimalloc.h`. The functions have no precondition, and any thread may call them.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_malloc(bytes: usize) -> *mut u8;
 }
 
 /// The time between two checks.
@@ -40,8 +41,13 @@ unsafe impl GlobalAlloc for Allocator {
         if layout.size() >= LARGE_BYTES {
             make_room(layout.size());
         }
-        // SAFETY: see above.
-        unsafe { MiMalloc.alloc(layout) }
+        // Every block is aligned to a word. An aligned allocation costs up to three times as much, except where the size is a
+        // multiple of the alignment.
+        if layout.align() <= align_of::<usize>() {
+            return mi_malloc(layout.size());
+        }
+        // SAFETY: see above. mimalloc frees a block without its size, so that may be larger.
+        unsafe { MiMalloc.alloc(layout.pad_to_align()) }
     }
 
     #[inline]
