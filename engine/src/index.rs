@@ -147,6 +147,14 @@ impl Index {
         Some(old)
     }
 
+    /// Stores `entry` in place of the key's entry. Neither is a tombstone (asserted), so no count changes.
+    #[inline(always)]
+    pub(crate) fn replace_live(&mut self, partition: u16, entry: Entry) {
+        let slot = self.table_mut(partition).table.get_mut(entry.hash).expect("the key is indexed");
+        assert!(!slot.is_tombstone() && !entry.is_tombstone(), "a tombstone would change the number of keys");
+        *slot = entry.pack();
+    }
+
     /// Removes the entry of `hash` and returns it.
     pub fn remove(&mut self, partition: u16, hash: IndexHash) -> Option<Entry> {
         let of = self.table_mut(partition);

@@ -1,7 +1,5 @@
 //! Lists the keys with a [pinned](annulus_object::retention) version, which only a Paxos round removes.
 
-use std::ops::Bound;
-
 use crate::ScanEntry;
 use crate::disk::Disk;
 use crate::engine::Engine;
@@ -25,9 +23,12 @@ impl PinnedKey {
 impl<D: Disk> Engine<D> {
     /// The first durable key with a pinned version behind `after`, in the order of the index. Hints are left out.
     pub fn next_pinned(&self, after: Option<PinnedKey>) -> Option<PinnedKey> {
-        let mut rest =
-            self.keydir.side.pinned.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        rest.find(|key| self.partitions.owned().contains(&key.partition)).copied()
+        let owned = self.partitions.owned();
+        let first = after.map_or(owned.start, |after| after.partition.max(owned.start));
+        (first..owned.end).find_map(|partition| {
+            let behind = after.filter(|after| after.partition == partition).map(|after| after.hash);
+            Some(PinnedKey { partition, hash: self.keydir.side.next_pinned(partition, behind)? })
+        })
     }
 
     /// The record of such a key, which has its name.
@@ -38,16 +39,15 @@ impl<D: Disk> Engine<D> {
 
     #[inline]
     pub(crate) fn is_pinned(&self, partition: u16, hash: IndexHash) -> bool {
-        self.keydir.side.pinned.contains(&PinnedKey { partition, hash })
+        self.keydir.side.is_pinned(partition, hash)
     }
 
     /// The number of durable keys with a pinned version, hints included.
     pub fn pinned_count(&self) -> usize {
-        self.keydir.side.pinned.len()
+        self.keydir.side.pinned_count()
     }
 
     pub(super) fn has_pinned(&self, partition: u16) -> bool {
-        let first = PinnedKey { partition, hash: IndexHash::of(0) };
-        self.keydir.side.pinned.range(first..).next().is_some_and(|key| key.partition == partition)
+        self.keydir.side.next_pinned(partition, None).is_some()
     }
 }

@@ -14,13 +14,14 @@
 mod databases;
 mod earliest;
 mod packed;
+mod pinned;
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use crate::AnchorId;
 use crate::base::slab::Slab;
 use crate::index::{IndexHash, Slot, Table};
-use crate::{AnchorId, PinnedKey};
 use annulus_object::retention::{self, PINNED_MS};
 use annulus_object::value::tree::Anchor;
 use annulus_object::{Actor, Clock, Database, Version};
@@ -30,6 +31,7 @@ pub use self::databases::DatabaseKeys;
 use self::databases::Databases;
 use self::earliest::Earliest;
 use self::packed::{EXPIRED, HAS_PURGE_TIME, Packed};
+use self::pinned::Pinned;
 use crate::partitions::Partitions;
 
 #[cfg(test)]
@@ -155,8 +157,7 @@ pub(crate) struct SideTable {
     hidden: usize,
     /// Those of them that have the expiry of an anchor.
     anchors: BTreeSet<AnchorId>,
-    /// The rows with a pinned version.
-    pub(crate) pinned: BTreeSet<PinnedKey>,
+    pinned: Pinned,
     slot_bytes: usize,
     heap_bytes: usize,
 }
@@ -179,7 +180,7 @@ impl SideTable {
             in_databases: 0,
             hidden: 0,
             anchors: BTreeSet::new(),
-            pinned: BTreeSet::new(),
+            pinned: Pinned::new(partitions.all().count()),
             slot_bytes: 0,
             heap_bytes: 0,
         }
@@ -190,6 +191,7 @@ impl SideTable {
         let partition = self.partitions.add_hints().expect("a hint partition number is free");
         self.tables.push(Table::new(partition));
         self.databases.add_partition();
+        self.pinned.add_partition();
         self.earliest.iter_mut().for_each(|earliest| earliest.push(Earliest::default()));
         self.with_context.push(0);
     }
@@ -241,29 +243,8 @@ impl SideTable {
         self.details_of(*row).map_or(&[], |details| &details.context)
     }
 
-    /// Replaces the context entries of a row that has as many, and nothing else. Returns false and changes nothing otherwise.
-    #[inline(always)]
-    pub(crate) fn replace_context(
-        &mut self,
-        partition: u16,
-        hash: IndexHash,
-        context: impl ExactSizeIterator<Item = (Actor, Clock)>,
-    ) -> bool {
-        let row = *self.table(partition).get(hash).expect("an entry with the flag has a row");
-        let Some(number) = row.details() else { return false };
-        let details = self.details.get_mut(number).expect("details live as long as their slot");
-        let has_only_context = row.instant() == 0 && row.database() == Database::ZERO && details.has_only_context();
-        if !has_only_context || details.context.len() != context.len() {
-            return false;
-        }
-        for (slot, entry) in details.context.iter_mut().zip(context) {
-            *slot = entry;
-        }
-        true
-    }
-
     /// Pins or unpins a value of database 0 without an expiry, and replaces as many context entries as it has. The key has a
-    /// row if it needs one. Returns false and changes nothing if it has any other fields.
+    /// row if it needs one. No deadline is noted, because the purge time of a pinned value never comes. Returns false and changes nothing if it has any other fields.
     #[inline(always)]
     pub(crate) fn replace_lasting_row(
         &mut self,
@@ -272,14 +253,10 @@ impl SideTable {
         is_pinned: bool,
         context: impl ExactSizeIterator<Item = (Actor, Clock)>,
     ) -> bool {
-        let row_of = |is_pinned: bool, details| {
-            let extra = Extra { ends_at_ms: if is_pinned { PINNED_MS } else { 0 }, ..Extra::default() };
-            Packed::new(hash, &extra, details)
-        };
         let old = self.table(partition).get(hash).copied();
         let number = old.and_then(Packed::details);
         let was_pinned = old.is_some_and(|old| old.instant() != 0);
-        if old.is_some_and(|old| old.0 != row_of(was_pinned, number).0) {
+        if old.is_some_and(|old| old.0 != Packed::of_lasting_value(hash, was_pinned, number).0) {
             return false;
         }
         match number.map(|number| self.details.get_mut(number).expect("details live as long as their slot")) {
@@ -292,7 +269,7 @@ impl SideTable {
         if is_pinned == was_pinned {
             return true;
         }
-        let row = row_of(is_pinned, number);
+        let row = Packed::of_lasting_value(hash, is_pinned, number);
         if is_pinned || number.is_some() {
             self.change_table(partition, |table| table.insert(row));
             self.len += usize::from(old.is_none());
@@ -301,10 +278,9 @@ impl SideTable {
             self.len -= 1;
         }
         if is_pinned {
-            self.pinned.insert(PinnedKey { partition, hash });
-            self.note_deadline(partition, row, Awaited::Passed(PINNED_MS));
+            self.pinned.insert(self.partitions.slot(partition), hash);
         } else {
-            self.unpin(partition, hash);
+            self.pinned.remove(self.partitions.slot(partition), hash);
         }
         true
     }
@@ -418,9 +394,9 @@ impl SideTable {
             self.details.insert(details)
         });
         if extra.ends_at_ms == PINNED_MS || extra.siblings.iter().any(|version| version.ends_at_ms == PINNED_MS) {
-            self.pinned.insert(PinnedKey { partition, hash });
+            self.pinned.insert(self.partitions.slot(partition), hash);
         } else if self.table(partition).get(hash).is_some() {
-            self.unpin(partition, hash);
+            self.pinned.remove(self.partitions.slot(partition), hash);
         }
         let slot = Packed::new(hash, &extra, details);
         let old = self.change_table(partition, |table| table.insert(slot));
@@ -471,7 +447,7 @@ impl SideTable {
             return false;
         };
         self.len -= 1;
-        self.unpin(partition, hash);
+        self.pinned.remove(self.partitions.slot(partition), hash);
         self.expiring -= usize::from(old.is_expiring());
         self.recount(partition, Some(old), None);
         self.drop_details(partition, Some(old));
@@ -479,11 +455,19 @@ impl SideTable {
         true
     }
 
+    /// Whether the key has a pinned version.
     #[inline]
-    fn unpin(&mut self, partition: u16, hash: IndexHash) {
-        if !self.pinned.is_empty() {
-            self.pinned.remove(&PinnedKey { partition, hash });
-        }
+    pub(crate) fn is_pinned(&self, partition: u16, hash: IndexHash) -> bool {
+        self.pinned.contains(self.partitions.slot(partition), hash)
+    }
+
+    /// The first such key of a partition behind `after`.
+    pub(crate) fn next_pinned(&self, partition: u16, after: Option<IndexHash>) -> Option<IndexHash> {
+        self.pinned.next(self.partitions.slot(partition), after)
+    }
+
+    pub(crate) fn pinned_count(&self) -> usize {
+        self.pinned.len()
     }
 
     /// Updates the database counts when a row is replaced. The details of both rows must still exist.
@@ -663,8 +647,7 @@ impl SideTable {
     #[must_use]
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        let tables =
-            self.tables.capacity() * size_of::<Table<Packed>>() + 2 * self.pinned.len() * size_of::<PinnedKey>();
+        let tables = self.tables.capacity() * size_of::<Table<Packed>>() + self.pinned.bytes();
         tables + self.slot_bytes + self.details.bytes() + self.heap_bytes + self.earliest_bytes + self.databases.bytes()
     }
 
@@ -695,6 +678,7 @@ impl SideTable {
         }
     }
 
+    #[inline(always)]
     fn change_table<R>(&mut self, partition: u16, change: impl FnOnce(&mut Table<Packed>) -> R) -> R {
         let table = self.tables.get_mut(self.partitions.slot(partition)).expect("the partition is this core's");
         let bytes = table.bytes();

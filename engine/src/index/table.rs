@@ -213,8 +213,8 @@ impl<S: Slot> Table<S> {
     pub(crate) fn remove(&mut self, hash: IndexHash) -> Option<S> {
         let index = self.find(hash).ok()?;
         let removed = *self.slot(index);
-        let behind = self.iter_slots(index + 1).zip(index + 1..);
-        let displaced = behind.take_while(|(slot, at)| !slot.is_empty() && self.home(slot.high()) < *at).count();
+        let is_displaced = |at: &usize| !self.slot(*at).is_empty() && self.home(self.slot(*at).high()) < *at;
+        let displaced = (index + 1..self.slots()).take_while(is_displaced).count();
         self.close(index, index + displaced);
         self.len -= 1;
         debug_assert!(self.find(hash).is_err(), "a hash has one slot");
@@ -361,7 +361,9 @@ impl<S: Slot> Table<S> {
         }
         let (chunk, at) = (&mut self.chunks[index / CHUNK_SLOTS], index % CHUNK_SLOTS);
         debug_assert!(chunk[empty % CHUNK_SLOTS].is_empty(), "only an empty slot is written over");
-        chunk.copy_within(at..empty % CHUNK_SLOTS, at + 1);
+        if at < empty % CHUNK_SLOTS {
+            chunk.copy_within(at..empty % CHUNK_SLOTS, at + 1);
+        }
         chunk[at] = slot;
     }
 
@@ -376,7 +378,9 @@ impl<S: Slot> Table<S> {
             index = next;
         }
         let (chunk, last) = (&mut self.chunks[index / CHUNK_SLOTS], last % CHUNK_SLOTS);
-        chunk.copy_within(index % CHUNK_SLOTS + 1..=last, index % CHUNK_SLOTS);
+        if index % CHUNK_SLOTS < last {
+            chunk.copy_within(index % CHUNK_SLOTS + 1..=last, index % CHUNK_SLOTS);
+        }
         chunk[last] = S::EMPTY;
     }
 

@@ -291,64 +291,36 @@ impl KeyDirectory {
         (entry, old)
     }
 
-    /// As [`KeyDirectory::insert`], for a value without expiry or purge time. Returns `None` and changes nothing unless it
-    /// supersedes such a value, whose context has as many entries.
+    /// As [`KeyDirectory::insert`], for a value that never expires. Returns `None` and changes nothing unless it supersedes
+    /// such a value of database 0, whose context has as many entries. Either may be pinned, as the intent of a transaction is.
     #[inline(always)]
     pub(crate) fn replace_lasting_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
-        let context = record.context_of_lasting_value()?;
+        let (context, is_pinned) = record.context_of_lasting_value()?;
         let partition = record.partition();
         let dot = record.dot();
         let floor = record.floor();
         let hash = IndexHash::of(record.hash());
         let actor_slot = self.actors.intern(dot.actor, floor).ok()?;
-        let size_class = size_class(record.total_bytes());
-        let mut new = Entry { hash, clock: dot.clock, actor_slot, place, size_class, flags: Flags::NONE };
-        if context.len() == 0 {
-            let old =
-                self.index.replace_if(partition, new, |old| old.actor_slot == actor_slot && old.clock < dot.clock)?;
+        let flags = if is_pinned || context.len() > 0 { Flags::EXTRA } else { Flags::NONE };
+        let new =
+            Entry { hash, clock: dot.clock, actor_slot, place, size_class: size_class(record.total_bytes()), flags };
+        let is_own_predecessor = |old: &Entry| old.actor_slot == actor_slot && old.clock < dot.clock;
+        if flags == Flags::NONE
+            && let Some(old) = self.index.replace_if(partition, new, is_own_predecessor)
+        {
             self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, dot.actor)));
             return Some((new, old));
         }
-        new.flags = Flags::EXTRA;
-        let old = self.index.get(partition, hash).filter(|old| old.flags == new.flags)?;
+        let old =
+            self.index.get(partition, hash).filter(|old| old.flags == Flags::NONE || old.flags == Flags::EXTRA)?;
         let (old_actor, _) = self.actors.resolve(old.actor_slot)?;
-        let covers = |seen| record_covers(dot, floor, context.clone(), seen);
-        if !self.is_superseded(partition, &old, dot, floor, covers)
-            || !self.side.replace_context(partition, hash, context)
-        {
-            return None;
-        }
-        self.index.replace_if(partition, new, |_| true).expect("the entry has just been found");
-        self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, old_actor)));
-        Some((new, old))
-    }
-
-    /// The same where either value may be pinned, as the intent of a transaction is.
-    #[inline(never)]
-    pub(crate) fn replace_pinned_value(&mut self, record: &RecordRef<'_>, place: Place) -> Option<(Entry, Entry)> {
-        let only = record.single().filter(|only| only.value.is_some() && only.expires_at_ms == 0)?;
-        let is_pinned = only.ends_at_ms == retention::PINNED_MS;
-        if only.ends_at_ms != 0 && !is_pinned || record.database() != Database::ZERO {
-            return None;
-        }
-        let partition = record.partition();
-        let dot = only.dot;
-        let floor = record.floor();
-        let hash = IndexHash::of(record.hash());
-        let old = self.index.get(partition, hash).filter(|old| [Flags::NONE, Flags::EXTRA].contains(&old.flags))?;
-        let (old_actor, _) = self.actors.resolve(old.actor_slot)?;
-        let actor_slot = self.actors.intern(dot.actor, floor).ok()?;
-        let context = record.single_context_entries();
-        let flags = if is_pinned || context.len() > 0 { Flags::EXTRA } else { Flags::NONE };
         let covers = |seen| record_covers(dot, floor, context.clone(), seen);
         if !self.is_superseded(partition, &old, dot, floor, covers)
             || !self.side.replace_lasting_row(partition, hash, is_pinned, context)
         {
             return None;
         }
-        let new =
-            Entry { hash, clock: dot.clock, actor_slot, place, size_class: size_class(record.total_bytes()), flags };
-        self.index.update(partition, hash, |entry| *entry = new).expect("the entry has just been found");
+        self.index.replace_live(partition, new);
         self.tree_insert(partition, hash, dot, Some(Dot::new(old.clock, old_actor)));
         Some((new, old))
     }

@@ -215,13 +215,7 @@ impl<D: Disk> Engine<D> {
         if self.ordered.is_in_use() || self.partitions.is_hints(partition) {
             return false;
         }
-        let Some((new, old)) = self
-            .keydir
-            .replace_lasting_value(record, place)
-            .or_else(|| self.keydir.replace_pinned_value(record, place))
-        else {
-            return false;
-        };
+        let Some((new, old)) = self.keydir.replace_lasting_value(record, place) else { return false };
         self.gained(partition, &new);
         self.lost(partition, &old);
         true

@@ -22,6 +22,7 @@
 use std::rc::Rc;
 
 use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::retention::PINNED_MS;
 use annulus_object::{Clock, Context, ContextView, Dot, ObjectView, SiblingRef, encode_object, value};
 use smallvec::SmallVec;
 
@@ -64,6 +65,12 @@ pub struct Merged {
 enum MergeAttempt {
     Done(Merged),
     NeedsRead(ReadPlan),
+}
+
+/// Whether an object has only a value that no time removes, such as an intent.
+#[inline(always)]
+fn is_one_pinned_value(object: &ObjectView<'_>) -> bool {
+    object.only_sibling().is_some_and(|only| only.value.is_some() && only.ends_at_ms == PINNED_MS)
 }
 
 impl<D: Disk> Engine<D> {
@@ -199,7 +206,7 @@ impl<D: Disk> Engine<D> {
         check: SpaceCheck,
         now_ms: u64,
     ) -> Result<Merge, Refusal> {
-        if self.evicts() || object.has_ends() {
+        if self.evicts() || object.has_ends() && !is_one_pinned_value(object) {
             return self.merge_living(key, object, check, now_ms);
         }
         self.merge_or_wait(key, object, check, now_ms)
@@ -341,11 +348,19 @@ impl<D: Disk> Engine<D> {
         let is_implied = |(actor, clock)| Dot::new(clock, actor) == only.dot;
         let after = match only {
             // Without its implied entry, the record of a lasting value can take the place of the one before it.
-            SiblingRef { dot, value: Some(value), value_dot, expires_at_ms: 0, ends_at_ms: 0 }
-                if seen.entries().all(is_implied) =>
-            {
-                let fields =
-                    RecordFields { value, value_dot, ..RecordFields::bare(key, Kind::Value, dot, seen.floor()) };
+            SiblingRef {
+                dot,
+                value: Some(value),
+                value_dot,
+                expires_at_ms: 0,
+                ends_at_ms: ends_at_ms @ (0 | PINNED_MS),
+            } if seen.entries().all(is_implied) => {
+                let fields = RecordFields {
+                    value,
+                    value_dot,
+                    ends_at_ms,
+                    ..RecordFields::bare(key, Kind::Value, dot, seen.floor())
+                };
                 self.store_merged(key, &fields, only.value, counted, check)?
             }
             _ => {

@@ -234,21 +234,24 @@ pub(super) fn version_fields(mut fields: &[u8]) -> VersionFields {
     found
 }
 
-/// The context field among checked optional fields, empty if there is none. `None` if the index stores any other of them.
+/// The context field among checked optional fields, empty if there is none, and whether they pin their value. `None` if they
+/// have an expiry or any other purge time.
 #[inline(always)]
-pub(super) fn context_if_alone(mut fields: &[u8]) -> Option<&[u8]> {
+pub(super) fn context_if_lasting(mut fields: &[u8]) -> Option<(&[u8], bool)> {
     let mut context: &[u8] = &[];
+    let mut is_pinned = false;
     while let Some((header, rest)) = fields.split_first_chunk::<FIELD_HEADER_BYTES>() {
         let header = u64::from_le_bytes(*header);
         let length = (header >> 32) as usize;
         match header as u16 {
-            TAG_VALUE_DOT | TAG_TYPED => {}
+            TAG_VALUE_DOT | TAG_TYPED | TAG_CUMULATIVE | TAG_TRANSACTIONAL => {}
             TAG_CONTEXT => context = &rest[..length],
+            TAG_PURGE_TIME if rest[..length] == retention::PINNED_MS.to_le_bytes() => is_pinned = true,
             _ => return None,
         }
         fields = &rest[length..];
     }
-    Some(context)
+    Some((context, is_pinned))
 }
 
 /// Walks the optional fields: `(tag, bytes)`, or an error as the last item.

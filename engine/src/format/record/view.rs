@@ -331,16 +331,16 @@ impl<'a> RecordRef<'a> {
         }
     }
 
-    /// The context entries of a visible value without expiry or purge time; `None` for any other record.
+    /// The context entries of a visible value that never expires, and whether it is pinned; `None` for any other record.
     #[inline(always)]
     pub(crate) fn context_of_lasting_value(
         &self,
-    ) -> Option<impl ExactSizeIterator<Item = (Actor, Clock)> + Clone + use<'a>> {
+    ) -> Option<(impl ExactSizeIterator<Item = (Actor, Clock)> + Clone + use<'a>, bool)> {
         if self.kind() != Kind::Value {
             return None;
         }
-        let context = optional::context_if_alone(self.fields())?;
-        (!value::is_hidden(self.body())).then(|| optional::entries(context))
+        let (context, is_pinned) = optional::context_if_lasting(self.fields())?;
+        (!value::is_hidden(self.body())).then(|| (optional::entries(context), is_pinned))
     }
 
     /// Whether the record is a single version without expiry, whose dot and floor are its whole context.

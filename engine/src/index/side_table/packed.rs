@@ -10,6 +10,7 @@
 //! there is no expiry. Any other purge time is in the details.
 
 use annulus_object::Database;
+use annulus_object::retention::PINNED_MS;
 
 use super::{EXPIRY_MS_MAX, Extra};
 use crate::index::{IndexHash, Slot};
@@ -25,6 +26,7 @@ const HIDDEN: u64 = 1 << 63;
 const FIELD_EXPIRIES: u64 = 1 << 62;
 
 const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has four bits for the database");
+const _: () = assert!(PINNED_MS <= EXPIRY_MS_MAX);
 
 /// A packed row: the key's hash, a time, and the number of its details.
 #[derive(Clone, Copy)]
@@ -45,6 +47,13 @@ impl Packed {
             database => (u64::from(database.number()) << DATABASE_SHIFT, number),
         };
         Packed([hash.high, instant << 16 | database | flags | FILLED | u64::from(hash.low), number])
+    }
+
+    /// The row of a value of database 0 that never expires.
+    #[inline(always)]
+    pub(super) fn of_lasting_value(hash: IndexHash, is_pinned: bool, details: Option<u64>) -> Packed {
+        let purge_time = if is_pinned { PINNED_MS << 16 | HAS_PURGE_TIME | BARE } else { 0 };
+        Packed([hash.high, purge_time | FILLED | u64::from(hash.low), details.map_or(0, |number| number + 1)])
     }
 
     pub(super) fn has(self, flag: u64) -> bool {
