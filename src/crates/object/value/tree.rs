@@ -427,7 +427,7 @@ impl Tree {
             std::cmp::Ordering::Greater => return Err(PageError::StaleRoot),
             std::cmp::Ordering::Equal => {}
         }
-        let replaced = self.nodes.replace(id.number, Node { version: id.version, ..node });
+        let replaced = self.nodes.replace(id.number, node.with_version(id.version));
         if replaced.is_some() {
             self.has_all_ranks = false;
             self.undo.forget_commits();

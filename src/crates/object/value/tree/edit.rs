@@ -13,7 +13,7 @@ use super::read::Path;
 use super::undo::UndoLog;
 use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
 use crate::value::collection::HEADER_BYTES;
-use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
+use crate::value::{Collection, CollectionType, Element, pack};
 
 pub(super) const LOADED: &str = "the edit has loaded its pages";
 
@@ -171,16 +171,21 @@ impl Tree {
         let grown = self.loaded(child).growth(position..position + removed, new.clone().count());
         self.lengths[order.top() as usize] = self.lengths[order.top() as usize].strict_add_signed(grown);
         self.splice(child, position..position + removed, new);
-        for &(parent, position) in above.iter().rev() {
+        let mut levels = above.iter().rev();
+        while let Some(&(parent, position)) = levels.next() {
             let node = self.loaded(child);
-            if (HEADER_BYTES + 1..=self.bytes_max(node)).contains(&node.packed.len()) {
-                let may_merge = grown < 0 && self.is_sparse(node);
+            if !(HEADER_BYTES + 1..=self.bytes_max(node)).contains(&node.packed.len()) {
+                self.update_pointer(order, parent, position, child, fill);
+            } else if grown >= 0 {
+                // No node above it changes its size.
+                self.recount(parent, position, grown);
+                return levels.for_each(|&(parent, position)| self.recount(parent, position, grown));
+            } else {
+                let may_merge = self.is_sparse(node);
                 self.recount(parent, position, grown);
                 if may_merge {
                     self.merge_if_sparse(parent, position);
                 }
-            } else {
-                self.update_pointer(order, parent, position, child, fill);
             }
             child = parent;
         }
@@ -242,7 +247,7 @@ impl Tree {
                 let page = self.create(top.height, top.view(), 0..length);
                 let pointers = self.split(order, page, &[], fill);
                 let packed = pack(CollectionType::List, pointers.iter().map(|pointer| Element::bare(pointer)));
-                self.replace_top(order, Node { height: top.height + 1, packed, ..top });
+                self.replace_top(order, Node::new(top.version, top.height + 1, packed));
             } else if top.height > 0 && length == 0 {
                 self.replace_top(order, Node::empty(order.leaf_type(self.of_type), 0));
             } else if let Some(only) = (top.height > 0 && length == 1).then(|| top.pointer(0).id)
@@ -269,7 +274,7 @@ impl Tree {
         let number = self.next_page;
         self.next_page += 1;
         let dirty = Some(self.dirty.len() as u32);
-        self.nodes.insert(number, Node { dirty, ..Node::empty(from.of_type(), height) });
+        self.nodes.insert(number, Node::empty(from.of_type(), height).with_dirty(dirty));
         self.dirty.push(DirtyNode { splices: u8::MAX, ..DirtyNode::new(number, None) });
         self.undo.note_node(number, None);
         self.splice(number, 0..0, from.range(positions));
@@ -297,7 +302,7 @@ impl Tree {
         dirty.splices = dirty.splices.saturating_add(1);
         dirty.changed.note(positions.clone(), added);
         let before = node.memory_bytes();
-        CollectionMut::new(&mut node.packed).splice(positions, new);
+        node.splice(positions, new);
         let grown = node.memory_bytes() - before;
         self.nodes.bytes += grown;
     }
@@ -321,7 +326,7 @@ impl Tree {
     pub(super) fn replace_node(&mut self, number: u64, new: Node) -> &mut DirtyNode {
         self.mark_dirty(number);
         let dirty = self.loaded(number).dirty;
-        self.undo.note_node(number, self.nodes.replace(number, Node { dirty, version: UNCOMMITTED, ..new }));
+        self.undo.note_node(number, self.nodes.replace(number, new.with_dirty(dirty).with_version(UNCOMMITTED)));
         let dirty = &mut self.dirty[dirty.expect("it was just marked") as usize];
         dirty.splices = u8::MAX;
         dirty

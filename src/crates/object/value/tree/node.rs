@@ -13,7 +13,7 @@ use super::order::{Order, SortKey, separator};
 use super::{PageId, TreeVersion, UNCOMMITTED};
 use crate::DecodeError;
 use crate::value::collection::HEADER_BYTES;
-use crate::value::{BODY_AT, Collection, CollectionType, Element};
+use crate::value::{BODY_AT, Collection, CollectionMut, CollectionType, Element};
 
 const COUNT_AT: usize = 6;
 const VERSION_AT: usize = 12;
@@ -22,8 +22,8 @@ const POINTER_BYTES: usize = 24;
 pub(super) const FAN_OUT_MIN: usize = 4;
 /// Bytes of an element in a packed collection beside its contents.
 const SLOT_BYTES: usize = 5;
-/// The cache lines to prefetch: a whole leaf, but only the offsets of an inner node, whose search skips most pointers.
-const PREFETCHED_LINES: [usize; 2] = [32, 8];
+/// The most cache lines to prefetch of a leaf, and of an inner node's prefixes.
+const PREFETCHED_LINES: usize = 32;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pointer<'a> {
@@ -56,7 +56,10 @@ pub(super) struct Node {
     pub(super) version: TreeVersion,
     /// 0 for a leaf.
     pub(super) height: u8,
+    /// Only [`Node::splice`] changes its number of entries, or a separator.
     pub(super) packed: Vec<u8>,
+    /// The first eight bytes of each separator of an inner node, as numbers. A search among them parses no pointer.
+    prefixes: Vec<u64>,
     pub(super) usage: UsageCount,
     /// Its place among the tree's dirty nodes.
     pub(super) dirty: Option<u32>,
@@ -64,7 +67,30 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(version: TreeVersion, height: u8, packed: Vec<u8>) -> Self {
-        Self { version, height, packed, usage: UsageCount::new(height), dirty: None }
+        let prefixes = match Collection::parse(&packed) {
+            Some(pointers) if height > 0 => pointers.iter().map(prefix_of_pointer).collect(),
+            _ => Vec::new(),
+        };
+        Self { version, height, packed, prefixes, usage: UsageCount::new(height), dirty: None }
+    }
+
+    /// The same node with another version.
+    pub(super) fn with_version(self, version: TreeVersion) -> Self {
+        Self { version, ..self }
+    }
+
+    /// The same node with another place among the dirty nodes.
+    pub(super) fn with_dirty(self, dirty: Option<u32>) -> Self {
+        Self { dirty, ..self }
+    }
+
+    /// Replaces the entries at some positions.
+    #[inline]
+    pub(super) fn splice<'e>(&mut self, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
+        if self.height > 0 {
+            self.prefixes.splice(positions.clone(), new.clone().map(prefix_of_pointer));
+        }
+        CollectionMut::new(&mut self.packed).splice(positions, new);
     }
 
     /// `leaf_type` is ignored above the leaves.
@@ -94,13 +120,19 @@ impl Node {
     }
 
     /// Loads its first cache lines at once. A search would wait for them one after the other. At 400,000 fields HGET
-    /// takes about 15 % less CPU with this and the comparison in [`Node::child_for`].
+    /// takes about 15 % less CPU with this.
     #[inline]
     pub(super) fn prefetch(&self) -> &Self {
         // A node that was just edited is in the cache.
-        if self.version != UNCOMMITTED {
-            let lines = self.packed.as_chunks::<64>().0.iter().take(PREFETCHED_LINES[usize::from(self.height > 0)]);
+        if self.version == UNCOMMITTED {
+            return self;
+        }
+        if self.height == 0 {
+            let lines = self.packed.as_chunks::<64>().0.iter().take(PREFETCHED_LINES);
             std::hint::black_box(lines.fold(0, |all, line| all | line[63]));
+        } else {
+            let lines = self.prefixes.as_chunks::<8>().0.iter().take(PREFETCHED_LINES);
+            std::hint::black_box(lines.fold(0, |all, line| all | line[7]));
         }
         self
     }
@@ -139,29 +171,33 @@ impl Node {
     #[inline(always)]
     fn pointer_bytes(&self, position: usize) -> Range<usize> {
         debug_assert!(self.height > 0, "a leaf has no pointers");
+        assert!(position < self.prefixes.len(), "the node has this pointer");
         // The count, and then the end of each element.
         let words = self.packed[BODY_AT..].as_chunks::<4>().0;
         let word = |at: usize| u32::from_le_bytes(words[at]) as usize;
-        assert!(position < word(0), "the node has this pointer");
-        let first = HEADER_BYTES + 4 * word(0);
+        let first = HEADER_BYTES + 4 * self.prefixes.len();
         first + if position == 0 { 0 } else { word(position) }..first + word(position + 1)
     }
 
     /// The position of an inner node's last child.
     #[inline]
     pub(super) fn last_child(&self) -> usize {
-        u32::from_le_bytes(self.packed[BODY_AT..].as_chunks::<4>().0[0]) as usize - 1
+        self.prefixes.len() - 1
     }
 
     /// The position of the child in which a sort key belongs.
     #[inline]
     pub(super) fn child_for(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (1, self.view().len());
-        while low < high {
-            let middle = low.midpoint(high);
-            // Separators are short, and most differ from the key in their first byte.
-            let is_at_most_key = self.pointer(middle).separator.iter().le(key);
-            (low, high) = if is_at_most_key { (middle + 1, high) } else { (low, middle) };
+        debug_assert!(self.view().iter().map(prefix_of_pointer).eq(self.prefixes.iter().copied()));
+        let prefix = prefix_of(key);
+        // The first separator is ignored.
+        let mut low = 1 + self.prefixes[1..].partition_point(|other| *other < prefix);
+        if self.prefixes.get(low) == Some(&prefix) {
+            let mut high = low + self.prefixes[low..].partition_point(|other| *other == prefix);
+            while low < high {
+                let middle = low.midpoint(high);
+                (low, high) = if self.pointer(middle).separator <= key { (middle + 1, high) } else { (low, middle) };
+            }
         }
         low - 1
     }
@@ -170,7 +206,7 @@ impl Node {
     /// to the last child.
     #[inline]
     pub(super) fn child_at(&self, mut rank: usize) -> (usize, usize) {
-        let last = self.view().len() - 1;
+        let last = self.last_child();
         for position in 0..last {
             match rank.checked_sub(self.pointer(position).count) {
                 Some(left) => rank = left,
@@ -210,7 +246,7 @@ impl Node {
 
     /// An estimate of its memory.
     pub(super) fn memory_bytes(&self) -> usize {
-        2 * size_of::<Self>() + self.packed.capacity()
+        2 * size_of::<Self>() + self.packed.capacity() + self.prefixes.capacity() * size_of::<u64>()
     }
 
     /// The positions of the parts into which it is split; none if it stays whole.
@@ -239,6 +275,19 @@ impl Node {
         }
         parts
     }
+}
+
+/// The first eight bytes of a sort key or a separator, padded with zeros. Of two keys, the one with the lower prefix is the lower.
+#[inline]
+fn prefix_of(key: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
+}
+
+/// The prefix of a pointer's separator. The pointer need not be checked yet.
+#[inline]
+fn prefix_of_pointer(pointer: Element<'_>) -> u64 {
+    prefix_of(pointer.label.get(POINTER_BYTES..).unwrap_or_default())
 }
 
 #[inline]

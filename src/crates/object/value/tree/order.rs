@@ -10,8 +10,10 @@ use crate::value::{CollectionType, Element};
 /// The low bits of a hash that are no part of a scan's cursor.
 const UNUSED_HASH_BITS: u32 = 12;
 
+const INLINE_BYTES: usize = 48;
+
 /// Eight bytes of a hash or a score, and then the label.
-pub(super) type SortKey = SmallVec<[u8; 48]>;
+pub(super) type SortKey = SmallVec<[u8; INLINE_BYTES]>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
@@ -83,15 +85,23 @@ impl Order {
         number.to_be_bytes()
     }
 
+    #[inline]
     pub(super) fn key(self, element: Element<'_>) -> SortKey {
-        let mut key = SortKey::new();
-        if self == Self::Bytes {
-            key.extend_from_slice(element.label);
-        } else if self != Self::Position {
-            key.extend_from_slice(&self.prefix(element));
-            key.extend_from_slice(element.label);
+        match self {
+            Self::Position => SortKey::new(),
+            Self::Bytes => SortKey::from_slice(element.label),
+            Self::Label | Self::Score => {
+                let length = 8 + element.label.len();
+                let mut key = match length {
+                    ..=INLINE_BYTES => SortKey::from_buf_and_len([0; INLINE_BYTES], length),
+                    _ => SortKey::from_vec(vec![0; length]),
+                };
+                let (prefix, label) = key.split_at_mut(8);
+                prefix.copy_from_slice(&self.prefix(element));
+                label.copy_from_slice(element.label);
+                key
+            }
         }
-        key
     }
 
     /// Whether an element's sort key is below one of at least eight bytes.

@@ -22,7 +22,7 @@ use super::root::{put_version, read_type, read_version};
 use super::{PageId, TreeVersion};
 use crate::DecodeError;
 use crate::mutation::{Mutation, mutated};
-use crate::value::{CollectionMut, CollectionType, Element};
+use crate::value::{CollectionType, Element};
 
 /// An estimate of a patch's bytes in a root, beside its edits.
 const PATCH_BYTES: usize = 24;
@@ -200,7 +200,7 @@ fn splice(reader: &mut Reader<'_>, node: &mut Node) -> Result<(), DecodeError> {
     let new = read_elements(reader, added)?;
     let end = start.checked_add(removed).filter(|end| *end <= node.view().len());
     let end = end.filter(|_| new.iter().all(|element| node.takes(element)));
-    CollectionMut::new(&mut node.packed).splice(start..end.ok_or(DecodeError::Field)?, new.iter().copied());
+    node.splice(start..end.ok_or(DecodeError::Field)?, new.iter().copied());
     Ok(())
 }
 

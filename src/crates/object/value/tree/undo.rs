@@ -8,7 +8,6 @@ use annulus_base::bytes::Reader;
 use super::node::Node;
 use super::patch::{read_elements, write_elements};
 use super::{PageId, Tree, TreeVersion};
-use crate::value::CollectionMut;
 use crate::value::field_expiry::ExpirySummary;
 
 /// A larger undo log is dropped at a commit.
@@ -153,15 +152,14 @@ impl Tree {
                 Inverse::Splice { positions, removed, offset } => {
                     let old =
                         read_elements(&mut Reader::new(&undo.elements[offset..]), removed).expect("it was written");
-                    let splice =
-                        |node: &mut Node| CollectionMut::new(&mut node.packed).splice(positions, old.iter().copied());
+                    let splice = |node: &mut Node| node.splice(positions, old.iter().copied());
                     self.nodes.resize(number, splice).expect(UNDONE);
                     drop(old);
                     undo.elements.truncate(offset);
                 }
                 Inverse::Node(Some(node)) => {
                     undo.node_bytes -= node.memory_bytes();
-                    self.nodes.insert(number, Node { dirty: None, ..*node });
+                    self.nodes.insert(number, node.with_dirty(None));
                 }
                 Inverse::Node(None) => drop(self.nodes.remove(number)),
             }
