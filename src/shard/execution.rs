@@ -81,6 +81,8 @@ use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine as engine;
 use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need};
+use annulus_object::value::transaction::IntentOutline;
+use annulus_object::{ObjectView, SiblingRef, value};
 use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
@@ -141,13 +143,27 @@ enum Applied<'a> {
 }
 
 impl Observers {
+    /// Notes a deferred write or an intent among the versions of a replicated object.
+    #[inline(always)]
+    fn on_version_stored(&mut self, key: &Key<'_>, object: ObjectView<'_>, version: &SiblingRef<'_>) {
+        let Some(typed) = version.value.filter(|stored| value::is_typed(stored)) else { return };
+        if value::is_deferred(typed) {
+            self.folds.on_deferred_write(key);
+        } else if let Some(intent) = IntentOutline::decode(typed) {
+            self.intents.on_store(key, object, version.dot, &intent);
+        }
+    }
+
     /// Runs on each replica that stores a write.
     #[inline(always)]
     fn on_applied(&mut self, key: &Key<'_>, write: Applied<'_>) {
         if let Applied::Replicated(object) = write {
             self.purge.on_store(key, object);
-            self.folds.on_store(key, object);
-            self.intents.on_store(key, object);
+            let object = ObjectView::checked_before(object);
+            match object.only_sibling() {
+                Some(only) => self.on_version_stored(key, object, &only),
+                None => object.siblings().for_each(|sibling| self.on_version_stored(key, object, &sibling)),
+            }
         }
         if self.field_timers.is_on() {
             self.field_timers.on_applied(key, write);

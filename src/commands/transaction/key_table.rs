@@ -16,7 +16,7 @@ const GUESSED_PAGING: Paging = Paging { page_bytes: crate::config::ConfigLimits:
 #[derive(Default)]
 pub(super) struct KeyTable {
     /// The stored names, in the order of `keys`.
-    pub(super) names: IndexSet<Vec<u8>>,
+    pub(super) names: IndexSet<Vec<u8>, ahash::RandomState>,
     pub(super) keys: Vec<LayeredKey>,
     /// The keys with a savepoint at each level.
     pub(super) used: [Vec<usize>; LEVELS],

@@ -235,7 +235,17 @@ impl LayeredKey {
         let Self { layers: [Layer { change, .. }, ..], mut locked, additions, readers, writers, .. } = self;
         assert!(!change.is_of_tree() || locked.source.tree.is_some(), "no tree is lent out");
         let kept_value = locked.source.take_value().filter(|_| matches!(change, Change::Expiry(_)));
-        KeyResult { name, usage, change, kept_value, tree: locked.source.tree, additions, readers, writers }
+        KeyResult {
+            name,
+            hash: locked.hash,
+            usage,
+            change,
+            kept_value,
+            tree: locked.source.tree,
+            additions,
+            readers,
+            writers,
+        }
     }
 
     /// The highest layer that replaces the value, or else the lowest.

@@ -34,6 +34,8 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
 /// A copy of a locked key.
 #[derive(Default)]
 pub(crate) struct LockedKey {
+    /// The hash of its name, by which the coordinator knows it.
+    pub(crate) hash: u128,
     pub(crate) source: DetachedKey,
     /// The lifetime of a value that is created without an expiry; 0 for unlimited.
     pub(crate) default_ttl_ms: u64,
@@ -76,6 +78,7 @@ pub(crate) enum KeyUse {
 #[derive(Debug)]
 pub(crate) struct KeyResult {
     pub(crate) name: Vec<u8>,
+    pub(crate) hash: u128,
     pub(crate) usage: KeyUse,
     /// It refers to no argument and is no draft tree. It is `None` unless the key is written.
     pub(crate) change: Change,

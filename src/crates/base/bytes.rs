@@ -115,7 +115,11 @@ impl<'a> Reader<'a> {
     /// A string that [`put_bytes`] wrote.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], VarintError> {
-        let length = self.varint()?;
+        // Most strings are short, and their length is one byte.
+        let length = match self.rest() {
+            [..0x80, ..] => self.u8()?.into(),
+            _ => self.varint()?,
+        };
         Ok(self.take(length)?)
     }
 }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use annulus_engine::{Disk, Engine, Key, PinnedKey, ScanEntry};
 use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::value::or_map;
 use annulus_object::value::transaction::{CommitRecord, Intent};
-use annulus_object::value::{self, or_map};
-use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
+use annulus_object::{Clock, encode_object};
 
 use super::readings::Reading;
 use super::task::TaskKind;
@@ -46,16 +46,9 @@ impl Folds {
         self.next_scan_us > 0 && self.reads == 0
     }
 
-    /// Observes an object that this core stores as a replica.
-    #[inline]
-    pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
-        let is_deferred = |sibling: SiblingRef<'_>| sibling.value.is_some_and(value::is_deferred);
-        let object = ObjectView::checked_before(object);
-        let has_deferred = match object.only_sibling() {
-            Some(only) => is_deferred(only),
-            None => object.siblings().any(is_deferred),
-        };
-        if has_deferred && self.noted.len() < NOTED_MAX {
+    /// Observes a deferred write that this core stores as a replica.
+    pub(super) fn on_deferred_write(&mut self, key: &Key<'_>) {
+        if self.noted.len() < NOTED_MAX {
             self.noted.insert(key.hash, (key.partition, key.bytes.into()));
         }
     }
@@ -147,7 +140,7 @@ impl<D: Disk> Execution<D> {
         let key = Key { bytes: record.key(), partition: record.partition(), hash: record.hash() };
         let mut bytes = vec![];
         encode_object(&record.context(), record.siblings(), &mut bytes);
-        self.observers.intents.on_store(&key, &bytes);
+        self.observers.intents.on_scanned(&key, &bytes);
         if !core.cluster.has_acceptors(key.partition) {
             return;
         }

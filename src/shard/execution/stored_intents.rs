@@ -10,6 +10,7 @@
 //!
 //! Intents are noted as they arrive. The scan of pinned keys adds those from before a restart, or from a bootstrap.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_engine::{Disk, Engine, Key};
@@ -49,21 +50,27 @@ pub(super) struct StoredIntents {
 }
 
 impl StoredIntents {
-    /// Observes an object that this core stores as a replica.
-    #[inline]
-    pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
+    /// Observes an object that the scan of pinned keys has read. It is empty if the key has gone.
+    pub(super) fn on_scanned(&mut self, key: &Key<'_>, object: &[u8]) {
         if Intent::is_in(object) {
-            self.note(key, object);
+            let view = ObjectView::checked_before(object);
+            if let Some((dot, intent)) =
+                view.siblings().find_map(|it| Some((it.dot, IntentOutline::decode(it.value?)?)))
+            {
+                self.on_store(key, view, dot, &intent);
+            }
         }
     }
 
-    fn note(&mut self, key: &Key<'_>, object: &[u8]) {
-        let view = ObjectView::checked_before(object);
-        let Some((dot, intent)) = view.siblings().find_map(|it| Some((it.dot, IntentOutline::decode(it.value?)?)))
-        else {
-            return;
+    /// Observes an intent that this core stores as a replica, as the version `dot` of an object.
+    pub(super) fn on_store(&mut self, key: &Key<'_>, view: ObjectView<'_>, dot: Dot, intent: &IntentOutline<'_>) {
+        let is_full = self.table.len() >= INTENTS_MAX;
+        let entry = self.table.entry(key.hash);
+        let is_needless = match &entry {
+            Entry::Occupied(known) => known.get().dot >= dot,
+            Entry::Vacant(_) => is_full,
         };
-        if self.table.get(&key.hash).map_or(self.table.len() >= INTENTS_MAX, |known| known.dot >= dot) {
+        if is_needless {
             return;
         }
         let is_visible = |stored: Option<&[u8]>| stored.is_some_and(|stored| !value::is_hidden(stored));
@@ -79,7 +86,7 @@ impl StoredIntents {
             exists_before: has_sibling || is_visible(before),
             exists_after: is_visible(after),
         };
-        self.table.insert(key.hash, stored);
+        entry.insert_entry(stored);
     }
 
     /// Drops the intents that the store no longer has.

@@ -238,10 +238,10 @@ impl<D: Disk> Execution<D> {
                 transactions.scheduler.push(core, transaction, origin, ticket)
             }
             Message::Resume { client } => transactions.scheduler.resume(client),
-            Message::Event(event) => transactions.events.push_back(event),
+            Message::Event(event) => transactions.events.push_back(*event),
             Message::Found { number, finding } => self.transactions.on_found(core, number, finding),
             Message::Lock(request) => self.on_lock(core, &request),
-            Message::Locked { number, key, grant } => self.transactions.on_locked(core, number, &key.borrow(), grant),
+            Message::Locked(reply) => self.transactions.on_locked(core, *reply),
             Message::Contended { number, hash, contention } => {
                 transactions.batches.on_contention(number, hash, contention)
             }
@@ -253,13 +253,13 @@ impl<D: Disk> Execution<D> {
                 self.on_track(core, hash, &readers, is_written, noloop_writer);
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
-            Message::Local(message) => self.on_local_message(core, answers, message),
+            Message::Local(message) => self.on_local_message(core, answers, *message),
             Message::Prepare { hash, request } => self.on_prepare(core, hash, request),
             Message::Validate { hash, is_final } => self.on_validate(core, hash, is_final),
             Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),
             Message::Finish { id, hash, decision, is_large } => self.on_finish(core, id, hash, decision, is_large),
-            Message::Clean { key, batch } => transactions.cleanups.push(key, CleanupWaiter::Entry(batch)),
+            Message::Clean { key, batch } => transactions.cleanups.push(*key, CleanupWaiter::Entry(batch)),
             Message::Cleaned { number, is_clean } => self.transactions.on_cleaned(core, number, is_clean),
             Message::Inquire { id, origin } => self.transactions.on_inquire(core, answers, id, origin),
             Message::Resolved { id, outcome } => self.transactions.on_resolved(core, answers, id, outcome),

@@ -35,6 +35,8 @@ pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 pub(crate) const ACCEPT_BYTES_MAX: usize = 48 << 10;
 /// The buffer capacity that a batch retains for reuse: enough for a full batch of short intents.
 const KEEP_BYTES: usize = 32 << 10;
+/// The filter of a batch's keys has 1,024 bits.
+const FILTER_WORDS: usize = 16;
 
 /// A write's copy for one replica.
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +75,7 @@ struct OpenBatch {
     batch: Batch,
     has_only_overwrites: bool,
     /// A Bloom filter of its keys, with one hash function.
-    key_filter: [u64; 4],
+    key_filter: [u64; FILTER_WORDS],
 }
 
 /// The receiver of a batch. Early acknowledgements do not wait for the others, so they have batches of their own.
@@ -95,8 +97,8 @@ pub(crate) struct WriteBatches {
 /// The word and the bit of a key in [`OpenBatch::key_filter`].
 #[inline]
 fn filter_bit(hash: u128) -> (usize, u64) {
-    let byte = hash as u8;
-    (usize::from(byte / 64), 1 << (byte % 64))
+    let bits = hash as usize;
+    (bits / 64 % FILTER_WORDS, 1 << (bits % 64))
 }
 
 impl OpenBatch {
@@ -211,7 +213,7 @@ impl EventContext<'_> {
         let WriteBatches { all, open } = &mut self.common.write_batches;
         let id = all.reserve()?;
         let batch = std::mem::take(all.get(id).expect("just allocated"));
-        open.push(OpenBatch { to, id, batch, has_only_overwrites: true, key_filter: [0; 4] });
+        open.push(OpenBatch { to, id, batch, has_only_overwrites: true, key_filter: [0; FILTER_WORDS] });
         Some(open.len() - 1)
     }
 

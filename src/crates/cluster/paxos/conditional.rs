@@ -61,9 +61,15 @@ impl Base {
     }
 }
 
-/// Appends this node's object of a key, if a conditional accept is likely to succeed on it.
+/// Whether a conditional accept is likely to succeed on a key, if its object allows that.
+#[inline]
+pub(crate) fn is_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum) -> bool {
+    context.common.acceptor.is_free(key.hash, context.now.steady_us) && are_replicas_ready(context, key, quorum)
+}
+
+/// Appends this node's object of such a key.
 pub(crate) fn read_if_free(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, out: &mut Vec<u8>) -> bool {
-    context.common.acceptor.is_free(key.hash, context.now.steady_us) && read_own_copy(context, key, quorum, out)
+    is_free(context, key, quorum) && read_own_copy(context, key, out)
 }
 
 /// The same for a transaction, which may also only read the key. That needs no conditional accept, so the promise of an
@@ -77,7 +83,7 @@ pub(crate) fn read_for_lock(
     let promise = context.common.acceptor.recall(key.hash);
     let is_contended = promise.is_some_and(|promise| promise.is_contended(context.now.steady_us));
     let start = out.len();
-    if is_contended || !read_own_copy(context, key, quorum, out) {
+    if is_contended || !are_replicas_ready(context, key, quorum) || !read_own_copy(context, key, out) {
         return None;
     }
     let is_free = promise.is_none_or(|promise| promise.has_ended());
@@ -95,7 +101,13 @@ pub(crate) fn read_for_lock(
 }
 
 #[inline]
-fn read_own_copy(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, out: &mut Vec<u8>) -> bool {
+fn read_own_copy(context: &mut EventContext<'_>, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
+    context.store.object_bytes(key) < ACCEPT_BYTES_MAX
+        && context.store.object_at_once(Home::Owned(key.partition), key, out)
+}
+
+#[inline]
+fn are_replicas_ready(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum) -> bool {
     let heard_since_us = context.now.steady_us.saturating_sub(HEARD_US + 2 * context.round_trip_us());
     let is_heard = |replica: &NodeId| {
         *replica == context.common.node
@@ -103,10 +115,7 @@ fn read_own_copy(context: &mut EventContext<'_>, key: &Key<'_>, quorum: Quorum, 
             || bugs::CONDITIONAL_TO_SILENT_REPLICAS.is_on()
     };
     let Some(HealthyPartition { replicas, .. }) = context.healthy(key.partition) else { return false };
-    applies(context, key.partition, replicas, quorum)
-        && replicas.iter().all(is_heard)
-        && context.store.object_bytes(key) < ACCEPT_BYTES_MAX
-        && context.store.object_at_once(Home::Owned(key.partition), key, out)
+    applies(context, key.partition, replicas, quorum) && replicas.iter().all(is_heard)
 }
 
 /// Whether this node and any other replica form the quorum, and all of them take part. A cache's replica may have evicted

@@ -30,7 +30,21 @@ impl Shard {
         conditional::read_if_free(context, key, quorum, out)
     }
 
-    /// The same for a key of a transaction, which may also validate the object by a read of a majority.
+    /// Whether a key may get a conditional accept, on an object that the caller has kept from its own last write.
+    pub fn is_free(
+        &mut self,
+        now: Now,
+        key: &Key<'_>,
+        quorum: Quorum,
+        store: &mut dyn Store,
+        routes: &dyn Routes,
+    ) -> bool {
+        let context =
+            &mut EventContext { now, store, routes, effects: &mut Effects::default(), common: &mut self.common };
+        conditional::is_free(context, key, quorum)
+    }
+
+    /// As [`Shard::read_if_free`], for a key of a transaction, which may also validate the object by a read of a majority.
     pub fn read_for_lock(
         &mut self,
         now: Now,

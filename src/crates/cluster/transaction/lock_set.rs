@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_object::KeyMap;
+
 use crate::base::mutation::{Mutation, mutated};
 use crate::paxos::Contention;
 
@@ -15,10 +17,10 @@ const WINDOW: usize = 256;
 #[derive(Debug, Default)]
 pub struct LockSet {
     wanted: BTreeSet<u128>,
-    requested: BTreeSet<u128>,
+    requested: KeyMap<()>,
     /// A subset of `requested`.
     blocked: BTreeSet<u128>,
-    held: BTreeSet<u128>,
+    held: KeyMap<()>,
     /// A subset of `held`.
     awaited: BTreeSet<u128>,
 }
@@ -35,8 +37,8 @@ impl LockSet {
         if self.requested.len() >= WINDOW || self.blocked.first().is_some_and(|blocked| *blocked < key) {
             return None;
         }
-        self.wanted.remove(&key);
-        self.requested.insert(key);
+        self.wanted.pop_first();
+        self.requested.insert(key, ());
         Some(key)
     }
 
@@ -45,7 +47,7 @@ impl LockSet {
         self.requested.remove(&key);
         self.blocked.remove(&key);
         if is_granted {
-            self.held.insert(key);
+            self.held.insert(key, ());
         }
     }
 
@@ -53,21 +55,21 @@ impl LockSet {
     pub fn on_requeued(&mut self, key: u128) {
         self.held.remove(&key);
         self.awaited.remove(&key);
-        self.requested.insert(key);
+        self.requested.insert(key, ());
     }
 
     /// Notes a contention, unless the notice is out of date.
     pub fn on_contention(&mut self, key: u128, contention: Contention) {
         match contention {
-            Contention::Blocked => self.blocked.extend(self.requested.get(&key)),
-            Contention::Awaited => self.awaited.extend(self.held.get(&key)),
+            Contention::Blocked => self.blocked.extend(self.requested.contains_key(&key).then_some(key)),
+            Contention::Awaited => self.awaited.extend(self.held.contains_key(&key).then_some(key)),
         }
     }
 
     /// Takes every key for contended, because notices may be lost.
     pub fn on_timeout(&mut self) {
-        self.blocked.clone_from(&self.requested);
-        self.awaited.clone_from(&self.held);
+        self.blocked = self.requested.keys().copied().collect();
+        self.awaited = self.held.keys().copied().collect();
     }
 
     /// Whether it is blocked, and holds a higher key that another batch awaits.

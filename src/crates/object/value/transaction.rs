@@ -233,6 +233,16 @@ impl<'a> Intent<'a> {
         resolved
     }
 
+    /// What [`Intent::resolve`] makes of a committed intent that is its key's only version. The intent has this after-image,
+    /// and was written with this context and dot.
+    #[must_use]
+    pub fn committed_object(after: Write<'_>, mut context: Context, dot: Dot) -> Vec<u8> {
+        let mut object = Vec::new();
+        context.insert(dot);
+        encode_single(&context, version_of(after, dot), &mut object);
+        object
+    }
+
     /// Whether a delete that the batch has not read removes a copy of `original`. The intent has hidden that copy from rule
     /// S17. A delete with a client's context must have seen the value; any other must be later.
     fn is_deleted(&self, original: Dot, context: &Context, siblings: &[SiblingRef<'_>]) -> bool {
@@ -263,7 +273,7 @@ impl<'a> IntentOutline<'a> {
         let batch = BatchId::decode(reader)?;
         let _key = reader.bytes().ok()?;
         let replaces = reader.bytes().ok()?;
-        Some(Self { batch, replaces, values: [decode_image(reader)?.value, decode_image(reader)?.value] })
+        Some(Self { batch, replaces, values: [value_of_image(reader)?, value_of_image(reader)?] })
     }
 
     /// Its batch.
@@ -322,6 +332,14 @@ fn decode_image<'a>(reader: &mut Reader<'a>) -> Option<Write<'a>> {
         image.value = Some(reader.bytes().ok().filter(|value| !is_intent(value))?);
     }
     Some(image)
+}
+
+/// Takes an image, and checks only its lengths.
+#[inline(always)]
+fn value_of_image<'a>(reader: &mut Reader<'a>) -> Option<Option<&'a [u8]>> {
+    let flags = reader.u8().ok()?;
+    reader.take(if flags & HAS_VALUE_DOT == 0 { 8 } else { 8 + 16 }).ok()?;
+    if flags & HAS_VALUE == 0 { Some(None) } else { reader.bytes().ok().map(Some) }
 }
 
 /// The decisions of the batches that name one partition. It is a CASPaxos register.

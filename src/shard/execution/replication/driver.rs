@@ -91,7 +91,13 @@ impl<D: Disk> Execution<D> {
         is_free.then(|| std::mem::take(own_copy))
     }
 
-    /// The same for a key of a transaction, with what this node knows about the object.
+    /// Whether [`Execution::read_if_free`] is likely to return an object.
+    #[inline]
+    pub(in crate::shard::execution) fn is_free(&mut self, core: &Core, key: &Key<'_>, quorum: Quorum) -> bool {
+        self.replication.shard.is_free(core.protocol_now(), key, quorum, &mut self.store, &*core.cluster.view.routes)
+    }
+
+    /// This node's object of a transaction's key, with what this node knows about the object.
     #[inline]
     pub(in crate::shard::execution) fn read_for_lock(
         &mut self,

@@ -54,9 +54,16 @@ pub(in crate::shard::execution) enum CleanupWaiter {
     Read(ClientToken),
 }
 
+/// A key whose intent is to be replaced.
+pub(super) struct Cleanup {
+    pub(super) key: OwnedKey,
+    pub(super) waiter: CleanupWaiter,
+    /// The key's object with the after-image in the intent's place, if the participant has kept that. It may be out of date.
+    pub(super) resolved: Option<Vec<u8>>,
+}
+
 struct Delayed {
-    key: OwnedKey,
-    waiter: CleanupWaiter,
+    cleanup: Box<Cleanup>,
     since_us: u64,
     due_us: u64,
     is_large: bool,
@@ -88,12 +95,12 @@ pub(super) struct Cleanups {
     delayed: KeyMap<Delayed>,
     checkpoints: BTreeMap<u128, DeferredCheckpoint>,
     timers: VecDeque<(u64, u128)>,
-    ready: VecDeque<(OwnedKey, CleanupWaiter)>,
+    ready: VecDeque<Box<Cleanup>>,
     /// Those of large batches.
-    bulk: VecDeque<(OwnedKey, CleanupWaiter)>,
+    bulk: VecDeque<Box<Cleanup>>,
     in_flight: usize,
     /// Those in flight that have no task.
-    lone: KeyMap<(OwnedKey, CleanupWaiter)>,
+    lone: KeyMap<Box<Cleanup>>,
     /// By the numbers of their batches.
     entries: BTreeMap<u64, Entry>,
     awaited_keys: usize,
@@ -116,12 +123,13 @@ impl Cleanups {
     }
 
     /// Schedules the cleanup of a key that is still locked, so that all its later rounds follow the decision.
-    pub(super) fn schedule(&mut self, core: &Core, key: &Key<'_>, waiter: CleanupWaiter, is_large: bool) {
+    pub(super) fn schedule(&mut self, core: &Core, cleanup: Cleanup, is_large: bool) {
         let since_us = core.now_us();
         let due_us = core.now_us() + DELAY_US;
-        self.timers.push_back((due_us, key.hash));
+        let hash = cleanup.key.hash;
+        self.timers.push_back((due_us, hash));
         if let Some(earlier) =
-            self.delayed.insert(key.hash, Delayed { key: OwnedKey::of(key), waiter, since_us, due_us, is_large })
+            self.delayed.insert(hash, Delayed { cleanup: Box::new(cleanup), since_us, due_us, is_large })
         {
             self.enqueue(earlier);
         }
@@ -147,13 +155,13 @@ impl Cleanups {
         }
     }
 
-    fn enqueue(&mut self, Delayed { key, waiter, is_large, .. }: Delayed) {
+    fn enqueue(&mut self, Delayed { cleanup, is_large, .. }: Delayed) {
         let queue = if is_large { &mut self.bulk } else { &mut self.ready };
-        queue.push_back((key, waiter));
+        queue.push_back(cleanup);
     }
 
     pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter) {
-        self.ready.push_back((key, waiter));
+        self.ready.push_back(Box::new(Cleanup { key, waiter, resolved: None }));
     }
 
     /// The task of a cleanup, which the caller queues.
@@ -236,7 +244,7 @@ impl Transactions {
         let batch = BatchRef { core: core.number, number: self.batches.next_number() };
         self.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
         for key in names.iter().map(|name| owned_key(core, name)) {
-            self.mailbox.send(core.map.core_of(key.partition), Message::Clean { key, batch });
+            self.mailbox.send(core.map.core_of(key.partition), Message::Clean { key: Box::new(key), batch });
         }
     }
 
@@ -258,15 +266,14 @@ impl Transactions {
 
     /// The cleanup of a locked key waits for the end of that lock. The next attempt of a large batch may hold its keys for
     /// many seconds, and their cleanups would leave no room for any other.
-    fn next_bulk_cleanup(&mut self) -> Option<(OwnedKey, CleanupWaiter)> {
+    fn next_bulk_cleanup(&mut self) -> Option<Box<Cleanup>> {
         loop {
-            let (key, waiter) = self.cleanups.bulk.pop_front()?;
-            if !self.locks.has(key.hash) || self.cleanups.delayed.contains_key(&key.hash) {
-                return Some((key, waiter));
+            let cleanup = self.cleanups.bulk.pop_front()?;
+            let hash = cleanup.key.hash;
+            if !self.locks.has(hash) || self.cleanups.delayed.contains_key(&hash) {
+                return Some(cleanup);
             }
-            self.cleanups
-                .delayed
-                .insert(key.hash, Delayed { key, waiter, since_us: 0, due_us: UNLOCKED, is_large: true });
+            self.cleanups.delayed.insert(hash, Delayed { cleanup, since_us: 0, due_us: UNLOCKED, is_large: true });
         }
     }
 
@@ -295,15 +302,17 @@ impl<D: Disk> Execution<D> {
     pub(super) fn begin_cleanups(&mut self, core: &Core) {
         self.transactions.ready_due_cleanups(core, &self.tasks);
         while self.transactions.cleanups.in_flight < IN_FLIGHT_MAX
-            && let Some((key, waiter)) =
+            && let Some(mut cleanup) =
                 self.transactions.cleanups.ready.pop_front().or_else(|| self.transactions.next_bulk_cleanup())
         {
-            if self.try_clean_alone(core, &key.borrow()) {
+            let resolved = cleanup.resolved.take();
+            if self.try_clean_alone(core, &cleanup.key.borrow(), resolved) {
                 let cleanups = &mut self.transactions.cleanups;
                 cleanups.in_flight += 1;
-                cleanups.lone.insert(key.hash, (key, waiter));
+                cleanups.lone.insert(cleanup.key.hash, cleanup);
                 continue;
             }
+            let Cleanup { key, waiter, .. } = *cleanup;
             let task = self.transactions.cleanups.task(core, key.borrow(), waiter);
             if core.cluster.is_standalone() || has_majority(core, task.target()) {
                 self.tasks.push(task)
@@ -321,7 +330,7 @@ impl<D: Disk> Execution<D> {
             return;
         }
         if let Some(delayed) = transactions.cleanups.delayed.remove(&hash) {
-            transactions.report_cleanup(delayed.waiter, true);
+            transactions.report_cleanup(delayed.cleanup.waiter, true);
         }
         if let Some(DeferredCheckpoint { key, checkpoint, dot, birth }) =
             transactions.cleanups.checkpoints.remove(&hash)

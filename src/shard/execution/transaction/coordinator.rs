@@ -22,7 +22,7 @@ use annulus_engine::{Disk, Key};
 use annulus_object::KeyMap;
 
 use super::batch_memory::{BatchMemory, Shortage, allowance};
-use super::locks::{Grant, LockRequest, LockTerms};
+use super::locks::{LockReply, LockRequest, LockTerms};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::{TransactionEvent, Transactions, refusal};
@@ -40,7 +40,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::memory_waiters::MemoryWaiter;
-use crate::shard::execution::owned_key::{key_of, owned_key};
+use crate::shard::execution::owned_key::key_of;
 use attempt::Attempt;
 pub(in crate::shard) use attempt::Thresholds;
 pub(in crate::shard::execution) use long_pass::LongPass;
@@ -416,7 +416,7 @@ impl<D: Disk> Execution<D> {
             let memory = batch.memory.clone();
             let kind = batch.attempt.kind_of(key.hash);
             let request = LockRequest { batch: own, key, options, clients, fails_fast, kind, memory };
-            self.transactions.mailbox.send(to, Message::Lock(request));
+            self.transactions.mailbox.send(to, Message::Lock(Box::new(request)));
         }
     }
 
@@ -468,7 +468,7 @@ impl<D: Disk> Execution<D> {
             drop(batch.memory.close());
             batch.trace(core, "list");
             let event = TransactionEvent::LookUp { token: batch.number, lookup };
-            self.transactions.mailbox.send_to_self(Message::Event(event));
+            self.transactions.mailbox.send_to_self(Message::Event(Box::new(event)));
             return self.transactions.batches.keep(batch);
         }
         // Without leases, any write of another node would repeat a long pass.
@@ -529,8 +529,8 @@ impl<D: Disk> Execution<D> {
         let change_bytes = batch.workspace().change_bytes();
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
-        let keys: Vec<_> = results.iter().map(|result| owned_key(core, &result.name)).collect();
-        if batch.attempt.lease_misused_keys(keys.iter().map(|key| key.hash).zip(&results)) {
+        let keys: Vec<_> = results.iter().map(|result| batch.attempt.keys[&result.hash].clone()).collect();
+        if batch.attempt.lease_misused_keys(&results) {
             self.transactions.discard_results(core, results);
             return self.transactions.batches.restart(batch, 0);
         }
@@ -586,7 +586,8 @@ impl Transactions {
         self.send_to_participant(core, key, Message::Unlock { hash: key.hash, tree });
     }
 
-    pub(super) fn on_locked(&mut self, core: &Core, number: u64, key: &Key<'_>, grant: Result<Box<Grant>, Refusal>) {
+    pub(super) fn on_locked(&mut self, core: &Core, LockReply { number, key, grant }: LockReply) {
+        let key = &key.borrow();
         let Some(batch) = self.batches.locking(number) else {
             if let Ok(grant) = grant {
                 self.send_unlock(core, key, grant.into_tree());
@@ -606,7 +607,7 @@ impl Transactions {
             // A node that has no copy of the key learns its size only now.
             batch.memory.try_add_record(key.hash, grant.bytes());
         }
-        let locked = grant.map(|grant| attempt.accept(key.hash, *grant, &batch.memory));
+        let locked = grant.map(|grant| attempt.accept(key.hash, grant, &batch.memory));
         batch.supply(key.bytes, locked);
     }
 

@@ -148,7 +148,7 @@ impl Transactions {
     }
 
     fn send_local(&mut self, to: u16, message: LocalMessage) {
-        self.mailbox.send(to, Message::Local(message));
+        self.mailbox.send(to, Message::Local(Box::new(message)));
     }
 
     fn decide_locally(&mut self, core: &Core, number: u64, decision: &Result<Option<Redo>, Failure>) {

@@ -81,6 +81,14 @@ pub(super) struct LockRequest {
     pub(super) memory: BatchMemory,
 }
 
+/// The answer to a [`LockRequest`].
+pub(super) struct LockReply {
+    /// That of the attempt.
+    pub(super) number: u64,
+    pub(super) key: OwnedKey,
+    pub(super) grant: Result<Grant, Refusal>,
+}
+
 /// A granted lock, as the coordinator sees it.
 pub(super) struct Grant {
     key: LockedKey,
@@ -120,6 +128,7 @@ impl Grant {
         let is_string = value.as_ref().is_some_and(|value| string_of(value.bytes).is_ok());
         let (bytes, expires_at_ms) = value.map_or((0, 0), |value| (value.bytes.len(), value.expires_at_ms));
         let mut key = LockedKey {
+            hash: source.key.key.hash,
             source: DetachedKey::of(source),
             default_ttl_ms: policy.default_expiry_ms(read_ms).saturating_sub(read_ms),
             tracks_additions: source.merges && object.is_some(),
@@ -337,8 +346,8 @@ impl Transactions {
             let failure = if refusal.kind == RefusalKind::NoQuorum { Failure::NoReplicas } else { Failure::Busy };
             return self.veto_relock(key.hash, relock, failure);
         }
-        self.mailbox
-            .send(batch.core, Message::Locked { number: batch.number, key: OwnedKey::of(key), grant: Err(refusal) });
+        let reply = LockReply { number: batch.number, key: OwnedKey::of(key), grant: Err(refusal) };
+        self.mailbox.send(batch.core, Message::Locked(Box::new(reply)));
     }
 
     fn report(&mut self, batch: BatchRef, hash: u128, contention: Contention) {
@@ -473,7 +482,7 @@ impl<D: Disk> Execution<D> {
         let transactions = &mut self.transactions;
         queue.enter(BatchState::Locked);
         transactions.locks.keep(held);
-        transactions.mailbox.send(core, Message::Locked { number, key, grant: Ok(Box::new(grant)) });
+        transactions.mailbox.send(core, Message::Locked(Box::new(LockReply { number, key, grant: Ok(grant) })));
         if queue.contention == Some(Contention::Awaited) || transactions.locks.keys[&hash].batches.len() > 1 {
             transactions.report_awaited(hash);
         }

@@ -12,7 +12,7 @@ use annulus_cluster::transaction::decision::{Decision, Outcome};
 use annulus_object::value::transaction::BatchId;
 
 use super::local_commit::LocalMessage;
-use super::locks::{Grant, LockRequest, PrepareRequest, Vote};
+use super::locks::{LockReply, LockRequest, PrepareRequest, Vote};
 use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
 use crate::commands::transaction::{Finding, Refusal, Transaction};
@@ -31,10 +31,10 @@ pub(in crate::shard::execution) struct BatchRef {
 pub(super) enum Message {
     Submit { transaction: Arc<Transaction>, origin: u16, ticket: u64 },
     Resume { client: u64 },
-    Event(TransactionEvent),
+    Event(Box<TransactionEvent>),
     Found { number: u64, finding: Result<Arc<Finding>, Vec<u8>> },
-    Lock(LockRequest),
-    Locked { number: u64, key: OwnedKey, grant: Result<Box<Grant>, Refusal> },
+    Lock(Box<LockRequest>),
+    Locked(Box<LockReply>),
     Contended { number: u64, hash: u128, contention: Contention },
     /// If the tree needs a checkpoint, the key is released for that, and `Locked` follows in place of `Fetched`.
     Fetch { hash: u128, tree: Box<OpenTree>, memory: super::BatchMemory },
@@ -42,7 +42,7 @@ pub(super) enum Message {
     Unlock { hash: u128, tree: Option<Box<OpenTree>> },
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
     Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },
-    Local(LocalMessage),
+    Local(Box<LocalMessage>),
     Prepare { hash: u128, request: Box<PrepareRequest> },
     /// A validation that `is_final` ends the lock of a key without an intent.
     Validate { hash: u128, is_final: bool },
@@ -50,7 +50,7 @@ pub(super) enum Message {
     /// The result of the batch's round on its commit record; `None` if no write was sent.
     Decided { number: u64, decision: Option<Decision> },
     Finish { id: BatchId, hash: u128, decision: Decision, is_large: bool },
-    Clean { key: OwnedKey, batch: BatchRef },
+    Clean { key: Box<OwnedKey>, batch: BatchRef },
     Cleaned { number: u64, is_clean: bool },
     /// To the core of the batch's commit record, which learns the outcome as `Resolved`, and answers with `Inquired`.
     Inquire { id: BatchId, origin: u16 },
@@ -59,6 +59,9 @@ pub(super) enum Message {
     /// The round that repeats a plain read has ended.
     Reread { token: ClientToken, is_chosen: bool },
 }
+
+// Each key of a batch takes six messages, and larger ones would be copied by a call.
+const _: () = assert!(size_of::<Message>() <= 80);
 
 /// A message for another core. The released `Mesh`, which carries it, is unwind safe.
 pub(in crate::shard) struct Envelope(AssertUnwindSafe<Message>);

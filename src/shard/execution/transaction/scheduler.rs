@@ -159,7 +159,7 @@ impl Transactions {
         }
         pending.trace(core, "reply");
         let Pending { origin, ticket, timeline, .. } = pending;
-        self.mailbox.send(origin, Message::Event(TransactionEvent::Ended { ticket, ending, timeline }));
+        self.mailbox.send(origin, Message::Event(Box::new(TransactionEvent::Ended { ticket, ending, timeline })));
     }
 
     pub(super) fn schedule_batches(&mut self, core: &mut Core) {

@@ -41,6 +41,22 @@ fn only_a_commit_replaces_the_siblings_that_its_batch_has_read() {
 }
 
 #[test]
+fn a_kept_after_image_gives_the_object_that_the_stored_intent_would() {
+    for after in [Some(&b"new"[..]), None] {
+        let intent = intent(after);
+        let stored = intent.encode();
+        let mut context = intent.replaces().clone();
+        let mut object = Vec::new();
+        context.insert(dot(20, 0));
+        encode_single(&context, set(&stored, dot(20, 0)), &mut object);
+        let kept = Intent::committed_object(intent.image(Image::After), intent.replaces().clone(), dot(20, 0));
+        assert_eq!(kept, intent.resolve(&object, dot(20, 0), Image::After));
+        let outline = IntentOutline::decode(&stored).unwrap();
+        assert_eq!(outline.values(), [Some(&b"old"[..]), after]);
+    }
+}
+
+#[test]
 fn no_image_hides_a_concurrent_set() {
     for image in [Image::Before, Image::After, Image::Absent, Image::Undecided] {
         let concurrent = set(b"set", dot(15, 3));

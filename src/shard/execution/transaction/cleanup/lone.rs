@@ -20,8 +20,20 @@ use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::transaction::TransactionRequest;
 
 impl<D: Disk> Execution<D> {
+    /// The object of a free key with an image in the place of its intent. The accept fails if the `kept` one is out of date.
+    fn resolved_if_free(&mut self, core: &Core, key: &Key<'_>, kept: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        let quorum = majority_quorum(core);
+        if kept.is_some() {
+            return if self.is_free(core, key, quorum) { kept } else { None };
+        }
+        let stored = self.read_if_free(core, key, quorum)?;
+        let resolved = self.transactions.resolve_decided(&stored);
+        self.replication.reuse_buffer(stored);
+        resolved.map(|(resolved, _)| resolved)
+    }
+
     /// Returns whether it has sent the accept. The key's commands then wait for the answer.
-    pub(super) fn try_clean_alone(&mut self, core: &Core, key: &Key<'_>) -> bool {
+    pub(super) fn try_clean_alone(&mut self, core: &Core, key: &Key<'_>, kept: Option<Vec<u8>>) -> bool {
         let policy = core.cluster.keyspaces.policy(key.bytes);
         let is_possible = !core.cluster.is_standalone()
             && !self.tasks.is_closed()
@@ -31,10 +43,7 @@ impl<D: Disk> Execution<D> {
             return false;
         }
         let quorum = majority_quorum(core);
-        let Some(stored) = self.read_if_free(core, key, quorum) else { return false };
-        let resolved = self.transactions.resolve_decided(&stored);
-        self.replication.reuse_buffer(stored);
-        let Some((resolved, _)) = resolved else { return false };
+        let Some(resolved) = self.resolved_if_free(core, key, kept) else { return false };
         let unflushed = without_flushed(&resolved, core.cluster.view.dead);
         let object = ReadObject::new(&unflushed, core.now.unix_ms);
         if !needs_no_merge(&object) || has_expiry_to_announce(core, &object) {
@@ -60,8 +69,9 @@ impl<D: Disk> Execution<D> {
         answer: &Answer,
     ) {
         let cleanups = &mut self.transactions.cleanups;
-        let (key, waiter) = cleanups.lone.remove(&hash).expect("a cleanup awaits its answer");
-        let key = key.borrow();
+        let cleanup = cleanups.lone.remove(&hash).expect("a cleanup awaits its answer");
+        let key = cleanup.key.borrow();
+        let waiter = cleanup.waiter;
         if let Answer::Failed(_) = answer {
             cleanups.in_flight -= 1;
             self.tasks.push(cleanups.task(core, key, waiter));

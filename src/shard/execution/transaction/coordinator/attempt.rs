@@ -120,12 +120,12 @@ impl Attempt {
 
     /// Finds the own copies that were used in a way which their locks do not allow, and returns whether there are any. The next
     /// attempt leases those keys, or all keys if that happens twice (rule TX33).
-    pub(super) fn lease_misused_keys<'a>(&mut self, results: impl Iterator<Item = (u128, &'a KeyResult)>) -> bool {
+    pub(super) fn lease_misused_keys(&mut self, results: &[KeyResult]) -> bool {
         if !self.granted.has_own_copy() {
             return false;
         }
         let misused: KeyMap<()> =
-            results.filter(|(hash, result)| !self.granted.allows(*hash, result)).map(|(hash, _)| (hash, ())).collect();
+            results.iter().filter(|result| !self.granted.allows(result)).map(|result| (result.hash, ())).collect();
         if misused.is_empty() {
             return false;
         }

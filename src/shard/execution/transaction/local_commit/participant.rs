@@ -177,7 +177,7 @@ impl Transactions {
             let has_ended = has_failed || *after == Dependencies::default();
             if has_ended {
                 let message = LocalMessage::Finished { number: batch.number, has_failed };
-                self.mailbox.send(batch.core, super::Message::Local(message));
+                self.mailbox.send(batch.core, super::Message::Local(Box::new(message)));
             }
             !has_ended
         });

@@ -61,8 +61,8 @@ impl GrantedKeys {
     }
 
     /// Whether a key's lock allows what the batch has done with it.
-    pub(in crate::shard::execution::transaction) fn allows(&self, hash: u128, result: &KeyResult) -> bool {
-        self.own_copies.get(&hash).is_none_or(|uses| uses.include(result))
+    pub(in crate::shard::execution::transaction) fn allows(&self, result: &KeyResult) -> bool {
+        self.own_copies.get(&result.hash).is_none_or(|uses| uses.include(result))
     }
 
     /// The highest clock of the versions that were read.

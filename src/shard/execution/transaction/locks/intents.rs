@@ -14,6 +14,7 @@ use annulus_engine::{Disk, Engine};
 use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::{BatchId, Intent};
 use annulus_object::{Context, Dot, Write, value};
+use smallvec::SmallVec;
 
 use super::{Held, HeldLock, LockKind, Vote};
 use crate::bugs;
@@ -32,6 +33,7 @@ use crate::shard::execution::protocol_requests::{Basis, put_request};
 use crate::shard::execution::request::Target;
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::CommitMode;
+use crate::shard::execution::transaction::cleanup::Cleanup;
 use crate::shard::execution::transaction::message::Message;
 use crate::shard::execution::transaction::outcomes::outcome_of;
 use crate::shard::execution::transaction::{CleanupWaiter, TransactionRequest};
@@ -51,6 +53,29 @@ pub(super) struct Voting {
     writers: Vec<u64>,
     /// See [`OwnWrite::absent_from_ms`].
     absent_from_ms: u64,
+    /// Only on an own copy, which is small and has no siblings.
+    after: Option<AfterImage>,
+}
+
+/// What the cleanup of a committed intent writes. With this it need not read the intent back.
+struct AfterImage {
+    value: Option<SmallVec<[u8; 32]>>,
+    expires_at_ms: u64,
+    value_dot: Option<Dot>,
+    /// That of the intent's write.
+    context: Context,
+}
+
+impl AfterImage {
+    fn new(Write { value, expires_at_ms, value_dot }: Write<'_>, context: Context) -> Self {
+        Self { value: value.map(SmallVec::from_slice), expires_at_ms, value_dot, context }
+    }
+
+    /// The key's object, with the after-image in the place of the intent with this dot.
+    fn into_object(self, dot: Dot) -> Vec<u8> {
+        let Self { value, expires_at_ms, value_dot, context } = self;
+        Intent::committed_object(Write { value: value.as_deref(), expires_at_ms, value_dot }, context, dot)
+    }
 }
 
 /// Whether a flush or an eviction has removed a value of a lock's object since it was read.
@@ -178,7 +203,8 @@ impl<D: Disk> Execution<D> {
         let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
         let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
         let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
-        *voting = Some(Voting { writers, absent_from_ms });
+        let after = (*kind == LockKind::OwnCopy).then(|| AfterImage::new(after, context.clone()));
+        *voting = Some(Voting { writers, absent_from_ms, after });
         // The protocol makes several more copies of a large value.
         drop(change);
         self.write_under_lock(
@@ -293,15 +319,21 @@ impl<D: Disk> Execution<D> {
     ) {
         let mut held = self.transactions.locks.take(hash);
         let mut waiter = CleanupWaiter::Nobody;
+        let mut resolved = None;
         if decision == Decision::Committed {
             waiter = CleanupWaiter::Entry(held.batch);
             match held.written {
-                Some(dot) => self.transactions.cleanups.defer_checkpoint(&mut held.round, dot),
+                Some(dot) => {
+                    self.transactions.cleanups.defer_checkpoint(&mut held.round, dot);
+                    let after = held.voting.as_mut().and_then(|voting| voting.after.take());
+                    resolved = after.map(|after| after.into_object(dot));
+                }
                 None => assert!(mutated(Mutation::CommitBeforeIntents), "a commit follows all its intents"),
             }
         }
         self.transactions.outcomes.remember(id, outcome_of(decision));
-        self.transactions.cleanups.schedule(core, &held.round.target().key, waiter, is_large);
+        let cleanup = Cleanup { key: OwnedKey::of(&held.round.target().key), waiter, resolved };
+        self.transactions.cleanups.schedule(core, cleanup, is_large);
         self.end_lock(core, &held);
     }
 }

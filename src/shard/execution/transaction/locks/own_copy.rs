@@ -110,8 +110,9 @@ impl<D: Disk> Lender<'_, D> {
         if !uses.read && !uses.write {
             return Err(tasks);
         }
-        let Some(grant) = self.try_copy_key(&tasks[0], Some(object)) else { return Err(tasks) };
-        let grant = Grant { kind: LockKind::OwnCopy, uses, ..grant };
+        let Some(mut grant) = self.try_copy_key(&tasks[0], Some(object)) else { return Err(tasks) };
+        grant.kind = LockKind::OwnCopy;
+        grant.uses = uses;
         let mut round = Round::new(hash, tasks, CommitMode::Paxos);
         round.intent = intent;
         let mut held = HeldLock::new(batch, round, &grant);

@@ -9,7 +9,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Quorum};
 use annulus_engine::Disk;
-use annulus_object::{Actor, Dot};
+use annulus_object::{Actor, Dot, ObjectView};
 
 use super::intents::is_removed;
 use super::{HeldLock, Vote};
@@ -20,6 +20,15 @@ use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::protocol_requests::majority_quorum;
 use crate::shard::execution::transaction::TransactionRequest;
 use crate::shard::execution::watches::may_cover_writes_since;
+
+impl HeldLock {
+    /// Whether the lock has written an intent, which is the only version of an object. That is the usual case.
+    fn is_only_intent_in(&self, object: &[u8]) -> bool {
+        let is_written =
+            || ObjectView::checked_before(object).only_sibling().is_some_and(|only| Some(only.dot) == self.written);
+        self.voting.is_some() && !object.is_empty() && is_written()
+    }
+}
 
 impl<D: Disk> Execution<D> {
     pub(in crate::shard::execution::transaction) fn on_validate(&mut self, core: &Core, hash: u128, is_final: bool) {
@@ -72,6 +81,9 @@ impl<D: Disk> Execution<D> {
         let vote = match answer {
             Answer::Failed(failure) => Vote::veto(*failure),
             _ if self.is_read_removed(core, &held) => Vote::veto(Failure::Busy),
+            Answer::Found { object, reach: Reach::Owners } if held.is_only_intent_in(effects.bytes(object)) => {
+                Vote::default()
+            }
             Answer::Found { object, reach: Reach::Owners } => {
                 self.compare(core, &held, &ReadObject::new(effects.bytes(object), held.read_ms))
             }
@@ -83,8 +95,11 @@ impl<D: Disk> Execution<D> {
 
     /// Whether a value that the batch has only read was flushed or evicted since.
     fn is_read_removed(&self, core: &Core, held: &HeldLock) -> bool {
+        if held.voting.is_some() {
+            return false;
+        }
         let read = ReadObject::new(&held.object, held.read_ms);
-        held.voting.is_none() && read.visible().is_some() && is_removed(core, self.engine(), &held.round, &read)
+        read.visible().is_some() && is_removed(core, self.engine(), &held.round, &read)
     }
 
     /// The vote on the object that a majority has now.
