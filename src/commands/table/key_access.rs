@@ -1,5 +1,7 @@
 //! How a full command accesses each of its keys, for ACL and for COMMAND GETKEYSANDFLAGS.
 
+use std::ops::Range;
+
 use smallvec::SmallVec;
 
 use super::access::{ACCESS, INSERT, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
@@ -29,6 +31,7 @@ impl Row {
             Route::Script => {
                 (scripts::KEY_ARGUMENT..).take(scripts::declared_keys(args).map_or(0, <[_]>::len)).collect()
             }
+            _ if self.command().is_none() && self.name == "migrate" => keys_of_migrate(args).collect(),
             _ => self.keys_in(args).unwrap_or_default(),
         };
         let first = self.access_with(args);
@@ -41,4 +44,20 @@ impl Row {
         };
         positions.into_iter().enumerate().map(|(index, at)| (at, if index == 0 { first } else { others })).collect()
     }
+}
+
+/// MIGRATE names one key, or an empty one and several behind its option KEYS.
+fn keys_of_migrate(args: Args<'_>) -> Range<usize> {
+    const KEY: usize = 3;
+    const FIRST_OPTION: usize = 6;
+    let mut at = FIRST_OPTION;
+    while let Some(option) = args.get(at) {
+        at += match option.to_ascii_uppercase().as_slice() {
+            b"KEYS" if args[KEY].is_empty() && at + 1 < args.len() => return at + 1..args.len(),
+            b"AUTH" => 2,
+            b"AUTH2" => 3,
+            _ => 1,
+        };
+    }
+    KEY..KEY + 1
 }

@@ -127,6 +127,17 @@ fn keys_of_commands() {
 }
 
 #[test]
+fn keys_of_migrate_follow_its_options() {
+    // Two spaces enclose an empty argument.
+    let keys = |rest: &str| ask(Resp2, &format!("COMMAND GETKEYS MIGRATE host 6379 {rest}"));
+    assert_eq!(keys("a 0 5000"), r#"["a"]"#);
+    assert_eq!(keys("a 0 5000 AUTH keys"), r#"["a"]"#);
+    assert_eq!(keys(" 0 5000 KEYS a b"), r#"["a" "b"]"#);
+    assert_eq!(keys(" 0 5000 COPY AUTH2 keys keys keys a"), r#"["a"]"#);
+    assert_eq!(keys(" 0 5000 KEYS"), r#"[""]"#);
+}
+
+#[test]
 fn help_lists_subcommands() {
     let mut out = Vec::new();
     help(&mut out, table::lookup(b"memory").expect("known"));
