@@ -21,7 +21,8 @@ const FULL_TESTS: [&str; 5] = [
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Also the slow checks: the first tier without optimisation, S3, Prometheus, an upgrade from the last release,
-    /// the full matrix, clients, the browser, rustdoc, the site, fuzz targets, release builds, public Rust items
+    /// the full matrix, clients and their own test suites, the browser, rustdoc, the site, fuzz targets, release builds,
+    /// public Rust items
     #[arg(long)]
     full: bool,
     /// Only the slow checks, after the others have passed
@@ -117,7 +118,8 @@ fn slow_steps(report: &mut Report) {
     report.step("first tier", || run_tests(&mut shell::cargo(&["test", "--workspace"])));
     report.step("slow tests", || run_tests(&mut tests(&FULL_TESTS)));
     report.step("full matrix", || run_tests(tests(&["matrix"]).env("ANNULUS_FULL", "1")));
-    report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
+    report.step("clients", || clients::run_for_results(&clients::Arguments::of_full_ci()));
+    report.step("clients' suites", || clients::run_for_results(&clients::Arguments::of_suites()));
     report.step("console", || console::install().and_then(|()| console::test(&console::ci_binary())));
     report.step("documentation", || {
         shell::run(

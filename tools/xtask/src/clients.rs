@@ -1,7 +1,7 @@
 //! `cargo xtask clients`: unmodified clients of other languages against real nodes: first a standalone node,
 //! then a cluster of three, one of which is killed and restarted, then a cluster with TLS and users. On request
 //! `frameworks` runs web frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
-//! `queues` runs job queues while the nodes without clients are killed in turn.
+//! `queues` runs job queues while the nodes without clients are killed in turn. `suites` runs the libraries' own tests.
 //!
 //! [`install`] installs a client, [`server`] runs the nodes, and the scripts of `tools/clients` run and count the
 //! checks. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
@@ -16,13 +16,14 @@ use crate::shell;
 use Servers::{Cluster, Standalone, TlsCluster};
 use install::Interpreter;
 use server::Setup;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::process::Process;
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Arguments {
-    /// Groups (libraries, queues, frameworks, exact) or single checks, such as redis-py or locks; the first two unless told
+    /// Groups (libraries, queues, frameworks, exact, suites) or single checks, such as redis-py or locks; the first two unless told
     names: Vec<String>,
     /// Against the server that `cargo test-all` has built, instead of a release build
     #[arg(long)]
@@ -32,16 +33,21 @@ pub(crate) struct Arguments {
     binary: Option<PathBuf>,
     /// The number of jobs that each queue runs; 400 unless told
     #[arg(long)]
-    jobs: Option<std::num::NonZeroU32>,
+    jobs: Option<NonZeroU32>,
     /// The cores of the nodes in turn, as in 16,8,3; 2 unless told
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=90))]
     cores: Vec<u16>,
 }
 
 impl Arguments {
-    /// The default groups, against the server that CI tests.
-    pub(crate) fn of_tests() -> Self {
-        Self { of_tests: true, ..Self::default() }
+    /// The default groups with ten times the usual number of jobs, against the server that CI tests.
+    pub(crate) fn of_full_ci() -> Self {
+        Self { of_tests: true, jobs: NonZeroU32::new(4_000), ..Self::default() }
+    }
+
+    /// The libraries' own test suites, against the server that CI tests.
+    pub(crate) fn of_suites() -> Self {
+        Self { of_tests: true, names: vec!["suites".into()], ..Self::default() }
     }
 
     fn wanted(&self) -> Result<Vec<&'static Client>, String> {
@@ -90,8 +96,8 @@ enum Servers {
 }
 
 /// The first two groups are the default. The others take minutes, and run on request.
-const GROUPS: [(&str, &[Client]); 4] =
-    [("libraries", LIBRARIES), ("queues", QUEUES), ("frameworks", FRAMEWORKS), ("exact", EXACT)];
+const GROUPS: [(&str, &[Client]); 5] =
+    [("libraries", LIBRARIES), ("queues", QUEUES), ("frameworks", FRAMEWORKS), ("exact", EXACT), ("suites", SUITES)];
 
 const LIBRARIES: &[Client] = &[
     Client {
@@ -109,6 +115,7 @@ const LIBRARIES: &[Client] = &[
         install: install::cli,
         runs: &[(Standalone, "redis_cli.sh"), (Cluster(3), "redis_cli_cluster.sh"), (TlsCluster, "redis_cli_tls.sh")],
     },
+    Client { name: "socket.io", install: install::node, runs: &one_and_three("socket_io.mjs") },
 ];
 
 const QUEUES: &[Client] = &[
@@ -133,6 +140,12 @@ const FRAMEWORKS: &[Client] = &[
 const EXACT: &[Client] = &[
     Client { name: "counters", install: install::python_for_campaign, runs: &[(Cluster(5), "exact.py counters")] },
     Client { name: "locks", install: install::python_for_campaign, runs: &[(Cluster(5), "exact.py locks")] },
+];
+
+const SUITES: &[Client] = &[
+    Client { name: "redis-py-suite", install: install::suites, runs: &one_and_three("suites.py redis-py") },
+    Client { name: "rq-suite", install: install::suites, runs: &one_and_three("suites.py rq") },
+    Client { name: "kombu-suite", install: install::suites, runs: &one_and_three("suites.py kombu") },
 ];
 
 const fn one_and_three(script: &str) -> [(Servers, &str); 2] {

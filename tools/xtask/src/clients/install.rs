@@ -9,6 +9,8 @@ use std::process::Command;
 
 /// A script that takes longer counts as hung.
 const SCRIPT_SECONDS: &str = "300";
+/// The same for a library's own test suite.
+const SUITE_SECONDS: &str = "1800";
 /// The same for a campaign of a million commands.
 const CAMPAIGN_SECONDS: &str = "7200";
 
@@ -61,6 +63,11 @@ pub(crate) fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
 pub(crate) fn queues(place: &Path) -> Result<Interpreter, String> {
     node(place)?;
     Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python_with(place, "requirements-queues.txt")? })
+}
+
+/// The libraries whose own tests run, and pytest. The script downloads the tests.
+pub(crate) fn suites(place: &Path) -> Result<Interpreter, String> {
+    Ok(Interpreter { seconds: SUITE_SECONDS, ..python_with(place, "requirements-suites.txt")? })
 }
 
 /// A virtual environment with the pinned packages.
