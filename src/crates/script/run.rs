@@ -12,6 +12,7 @@ use crate::raw::command::Unanswered;
 use crate::{Host, Protocol, watchdog};
 use annulus_net::resp::writer;
 use mlua::{Error, HookTriggers, Lua, Result, Thread, VmState};
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -22,6 +23,8 @@ const BYTES_PER_STEP: usize = 32;
 const STEPS_PER_COMMAND: usize = 100;
 /// An element of a reply counts as so many steps.
 pub(crate) const STEPS_PER_ELEMENT: usize = 10;
+
+const ENDED: &str = "the script was ended";
 
 /// A script's request to its host.
 #[derive(Clone, Copy)]
@@ -50,6 +53,8 @@ pub(crate) struct Run {
     pub unanswered: Cell<Option<Unanswered>>,
     /// The script must end, whatever errors it catches.
     is_overdue: Cell<bool>,
+    /// A panic of the host, which waits until the script has ended.
+    panic: Cell<Option<Box<dyn Any + Send>>>,
     steps_per_hook: Cell<u8>,
     steps: Cell<usize>,
     host: HostSlot,
@@ -85,7 +90,19 @@ impl Run {
         self.is_overdue.set(false);
         self.steps.set(0);
         self.steps_per_hook.set(STEPS_PER_HOOK);
-        self.host.lend(host, || watchdog::watch(lua, thread, STEPS_PER_HOOK, body))
+        let result = self.host.lend(host, || watchdog::watch(lua, thread, STEPS_PER_HOOK, body));
+        if let Some(panic) = self.panic.take() {
+            std::panic::resume_unwind(panic);
+        }
+        result
+    }
+
+    /// Stops the script, and returns the error to raise. The panic goes on from [`Run::with_host`], where no script catches it.
+    #[cold]
+    pub(crate) fn end_with_panic(&self, panic: Box<dyn Any + Send>) -> Error {
+        self.panic.set(Some(panic));
+        self.is_overdue.set(true);
+        Error::runtime(ENDED)
     }
 
     /// Lets the hook run at every instruction for the rest of this run. New coroutines inherit that, and need it: each
@@ -143,6 +160,6 @@ impl Run {
     }
 
     pub(crate) fn raise_stop(&self) -> Result<()> {
-        if self.is_overdue() { Err(Error::runtime("the script was ended")) } else { Ok(()) }
+        if self.is_overdue() { Err(Error::runtime(ENDED)) } else { Ok(()) }
     }
 }

@@ -1,9 +1,8 @@
 //! `redis.call` and its relatives as C functions. They read their arguments from Lua's stack, and push the usual replies.
 //! A function in Rust, the *finisher*, converts all other replies and raises all errors.
 
-use std::any::Any;
 use std::ffi::c_int;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use annulus_net::resp::writer;
@@ -26,7 +25,6 @@ const RUN: c_int = ffi::lua_upvalueindex(2);
 pub(crate) enum Unanswered {
     TooLarge,
     Stopped(Error),
-    Panicked(Box<dyn Any + Send>),
 }
 
 /// Makes a function that sends its arguments to the host. `finish` gets the replies that it does not push itself.
@@ -42,7 +40,6 @@ pub(crate) fn create<R: mlua::IntoLuaMulti>(
         None => finish(native, &native.run.reply.take()),
         Some(Unanswered::TooLarge) => Err(native.too_large()),
         Some(Unanswered::Stopped(error)) => Err(error),
-        Some(Unanswered::Panicked(panic)) => resume_unwind(panic),
     })?;
     let function = match request {
         Request::Call => call,
@@ -96,7 +93,9 @@ unsafe fn serve(state: *mut ffi::lua_State, request: Request) -> c_int {
 unsafe fn try_send(state: *mut ffi::lua_State, run: &Run, request: Request) -> bool {
     // SAFETY: the caller's promise.
     let sent = catch_unwind(AssertUnwindSafe(|| unsafe { send(state, run, request) }));
-    let Err(why) = sent.unwrap_or_else(|panic| Err(Unanswered::Panicked(panic))) else { return true };
+    let Err(why) = sent.unwrap_or_else(|panic| Err(Unanswered::Stopped(run.end_with_panic(panic)))) else {
+        return true;
+    };
     run.unanswered.set(Some(why));
     false
 }
