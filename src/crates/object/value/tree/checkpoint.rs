@@ -275,6 +275,8 @@ impl Tree {
         if !self.log.has_segments() || write_back == WriteBack::Drain && self.can_end_long_log() {
             pages = self.checkpoint().pages;
             progress.trimmed_to = self.version;
+            // A tree that is opened again has not loaded these segments, and so cannot tell their versions.
+            progress.retired_below = self.log.stored().last().map_or(0, |(number, _)| number + 1);
         } else if self.log.is_loaded() {
             self.log.update_index();
             if earlier.root <= self.version {
