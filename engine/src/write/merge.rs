@@ -134,6 +134,19 @@ impl<D: Disk> Engine<D> {
         is_below
     }
 
+    /// As [`Engine::has_only`], and `seen` includes the key's whole context.
+    #[inline]
+    pub fn has_only_within(&self, key: &Key<'_>, dot: Dot, seen: &Context) -> bool {
+        let Some(entry) = self.entry_of_only(key, dot) else { return false };
+        let (_, floor) = self.keydir.version_of(key.partition, &entry);
+        let context = self.keydir.context_of(key.partition, &entry);
+        let is_within = seen.covers(dot)
+            && floor.max(self.flush_all.newest().unwrap_or(Clock::ZERO)) <= seen.floor()
+            && context.iter().all(|&(actor, clock)| seen.covers(Dot::new(clock, actor)));
+        debug_assert!(!is_within || seen.includes(&self.versions(key).context));
+        is_within
+    }
+
     #[inline(always)]
     fn entry_of_only(&self, key: &Key<'_>, dot: Dot) -> Option<Entry> {
         if !self.is_settled(key) || self.flush_all.hides(dot.clock) {

@@ -8,7 +8,7 @@ use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
 use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::{Disk, ObjectFound};
-use annulus_object::{Clock, ContextView, Dot, Fullness, ObjectView};
+use annulus_object::{Clock, Context, ContextView, Dot, Fullness, ObjectView};
 
 use super::{ReplicaStore, key_in};
 
@@ -52,6 +52,10 @@ impl<D: Disk> Store for ReplicaStore<D> {
 
     fn has_only_below(&self, key: &Key<'_>, dot: Dot, clock: Clock) -> bool {
         self.is_only_in_replica(key) && self.engine.has_only_below(key, dot, clock)
+    }
+
+    fn has_only_within(&self, key: &Key<'_>, dot: Dot, seen: &Context) -> bool {
+        self.is_only_in_replica(key) && self.engine.has_only_within(key, dot, seen)
     }
 
     fn is_covered_by(&self, key: &Key<'_>, context: ContextView<'_>) -> bool {

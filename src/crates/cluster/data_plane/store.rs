@@ -10,7 +10,7 @@ pub(crate) mod example;
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_object::{Clock, ContextView, Dot, Fullness};
+use annulus_object::{Clock, Context, ContextView, Dot, Fullness};
 use smallvec::SmallVec;
 
 use crate::base::ids::{Home, NodeId, PartitionId};
@@ -51,6 +51,11 @@ pub trait Store {
 
     /// As [`Store::has_only`], and the key's whole context is below `clock`. A store may always return false.
     fn has_only_below(&self, _key: &Key<'_>, _dot: Dot, _clock: Clock) -> bool {
+        false
+    }
+
+    /// As [`Store::has_only`], and `seen` includes the key's whole context. A store may always return false.
+    fn has_only_within(&self, _key: &Key<'_>, _dot: Dot, _seen: &Context) -> bool {
         false
     }
 

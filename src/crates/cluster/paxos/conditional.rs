@@ -17,7 +17,7 @@
 //!
 //! Invariant: no node stores the object before two acceptors have promised its ballot while they had only its base (rule C2).
 
-use annulus_object::{Actor, Dot, ObjectView};
+use annulus_object::{Actor, Context, Dot, ObjectView};
 
 use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId, PartitionId};
@@ -177,7 +177,7 @@ pub(crate) fn propose(
         && context.common.limits.takes_value(write.wanted.value)
         && is_ready(context, key.partition)
         && context.can_propose();
-    if !is_able || !has_only(context, key, base) || base.is_unsynced(context, key) {
+    if !is_able || !has_only(context, key, base, seen) || base.is_unsynced(context, key) {
         return None;
     }
     let common = &mut *context.common;
@@ -192,14 +192,16 @@ pub(crate) fn propose(
     Some(Grant { ballot, mark: healthy.mark, extended_until_us: None, queued_at: None, base: Some(base) })
 }
 
-/// Whether the base is this node's only version, in its replica and in its hints.
+/// Whether the base is this node's only version, in its replica and in its hints, and the write has `seen` the key's whole
+/// context. That may have grown since a transaction has read it, by a FLUSHALL or by a SET that has expired.
 #[inline]
-fn has_only(context: &mut EventContext<'_>, key: &Key<'_>, base: Base) -> bool {
-    if base.0.is_some_and(|dot| context.store.has_only(key, dot)) {
+fn has_only(context: &mut EventContext<'_>, key: &Key<'_>, base: Base, seen: &Context) -> bool {
+    if base.0.is_some_and(|dot| context.store.has_only_within(key, dot, seen)) {
         return true;
     }
     context.common.held.look_up(&*context.store, key);
-    base.is_all_of(&context.common.held.versions)
+    let versions = &context.common.held.versions;
+    base.is_all_of(versions) && (base.0.is_none() || seen.includes(&versions.context))
 }
 
 /// Decides on another node's conditional accept, and promises its ballot if this node is to store the object (rule C2).
