@@ -7,7 +7,7 @@
 pub(crate) mod command;
 
 use crate::{Call, Host};
-use mlua::{Lua, RegistryKey, Result, Value, ffi};
+use mlua::{Function, LightUserData, Lua, RegistryKey, Result, Value, ffi};
 use std::cell::Cell;
 use std::ffi::c_int;
 use std::ptr::NonNull;
@@ -43,17 +43,32 @@ impl HostSlot {
     }
 }
 
-/// Calls `enter(script, KEYS, ARGV)`, and returns its two results.
-pub(crate) fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: Call<'_>) -> Result<(bool, Value)> {
-    // SAFETY: `exec_raw` runs the closure as a protected C function, which has 20 free stack slots, with the two
-    // functions on its stack. The closure uses three slots, and holds only slices and numbers.
-    unsafe {
-        lua.exec_raw((enter, script), |state| {
-            push_strings(state, call.keys);
-            push_strings(state, call.arguments);
-            ffi::lua_call(state, 3, 2);
-        })
+/// A C function that makes the tables KEYS and ARGV, and begins a run.
+pub(crate) struct Starter(Function);
+
+impl Starter {
+    pub(crate) fn new(lua: &Lua) -> Result<Self> {
+        // SAFETY: no script can reach the function, so only `enter` calls it.
+        unsafe { lua.create_c_function(start) }.map(Self)
     }
+
+    /// Calls `enter(script, KEYS, ARGV)`, and returns its two results.
+    pub(crate) fn enter(&self, enter: &RegistryKey, script: &RegistryKey, call: Call<'_>) -> Result<(bool, Value)> {
+        self.0.call((enter, script, LightUserData((&raw const call).cast_mut().cast())))
+    }
+}
+
+unsafe extern "C-unwind" fn start(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the arguments are two functions and a pointer to a `Call`, which outlives this protected call. A C function has
+    // 20 free stack slots. This one uses three, and holds only slices and numbers.
+    unsafe {
+        let call = *ffi::lua_touserdata(state, 3).cast::<Call<'_>>();
+        ffi::lua_settop(state, 2);
+        push_strings(state, call.keys);
+        push_strings(state, call.arguments);
+        ffi::lua_call(state, 3, 2);
+    }
+    2
 }
 
 /// # Safety

@@ -33,6 +33,7 @@ pub(crate) struct Sandbox {
     function_globals: Table,
     /// By [`Entry`].
     enter: [RegistryKey; 3],
+    starter: raw::Starter,
     /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). These handles do.
     _names: [LuaString; 2],
 }
@@ -59,7 +60,13 @@ impl Sandbox {
         let (function_globals, enter_body, enter_function) =
             load(include_str!("functions.lua")).call((shared, FLAGS))?;
         let _names = [lua.create_string(SCRIPT_NAME)?, lua.create_string(LIBRARY_NAME)?];
-        Ok(Self { globals, function_globals, enter: [enter_script, enter_body, enter_function], _names })
+        Ok(Self {
+            globals,
+            function_globals,
+            enter: [enter_script, enter_body, enter_function],
+            starter: raw::Starter::new(lua)?,
+            _names,
+        })
     }
 
     pub(crate) fn compile_script(&self, lua: &Lua, code: &[u8]) -> Result<Function> {
@@ -72,7 +79,7 @@ impl Sandbox {
 
     /// Calls a compiled script and returns its first result.
     pub(crate) fn enter(&self, lua: &Lua, entry: Entry, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
-        let (has_returned, value) = raw::enter(lua, &self.enter[entry as usize], script, call)?;
+        let (has_returned, value) = self.starter.enter(&self.enter[entry as usize], script, call)?;
         if has_returned { Ok(value) } else { Err(failure::uncaught(lua, value)) }
     }
 }

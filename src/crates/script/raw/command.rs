@@ -46,7 +46,8 @@ pub(crate) fn create<R: mlua::IntoLuaMulti>(
         Request::CheckPermission => check_permission,
     };
     let run = Rc::as_ptr(run).cast_mut().cast();
-    // SAFETY: as in `enter`. The finisher and the pointer become the upvalues that `serve` needs.
+    // SAFETY: `exec_raw` runs the closure as a protected C function, with the finisher on its stack. That and the pointer
+    // become the upvalues that `serve` needs.
     unsafe {
         lua.exec_raw(finisher, |state| {
             ffi::lua_pushlightuserdata(state, run);
