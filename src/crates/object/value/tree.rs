@@ -62,6 +62,8 @@ pub use walk::{TreeWalk, VisitId};
 pub const FIRST_PAGE: u64 = 2;
 /// The version of a node that was edited since the last commit.
 const UNCOMMITTED: TreeVersion = (1 << 96) - 1;
+/// After a commit, the list of dirty nodes keeps room for at most twice as many.
+const KEPT_DIRTY_NODES_MAX: usize = 2048;
 
 /// Identifies a commit: the number of commits before it, followed by 32 random bits. These tell a write that has failed
 /// from the one that was chosen instead, so that a cached page of the first does not pass for one of the second.
@@ -389,7 +391,8 @@ impl Tree {
     /// An estimate of its memory.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.nodes.bytes + self.log.memory_bytes() + self.undo.memory_bytes()
+        let dirty_bytes = self.dirty.capacity() * size_of::<DirtyNode>();
+        size_of::<Self>() + self.nodes.bytes + dirty_bytes + self.log.memory_bytes() + self.undo.memory_bytes()
     }
 
     /// The part of its memory that [`Tree::unload_pages`] can free.
@@ -483,7 +486,8 @@ impl Tree {
         }
         let may_recount = self.log.has_segments() && self.log_bytes_max > 0;
         let mut commit = self.log.begin_commit(version);
-        for DirtyNode { number, before, changed, splices } in std::mem::take(&mut self.dirty) {
+        let dirty_nodes = self.dirty.len();
+        for DirtyNode { number, before, changed, splices } in self.dirty.drain(..) {
             let Some(node) = self.nodes.get_mut(number) else { continue };
             node.commit(changed.positions(), version);
             let change = match before {
@@ -494,6 +498,8 @@ impl Tree {
             };
             commit.add(number, change, node, &changed);
         }
+        // The next commit is probably about as large.
+        self.dirty.shrink_to(2 * dirty_nodes.min(KEPT_DIRTY_NODES_MAX));
         std::mem::take(&mut self.freed).range(..self.committed.next_page).for_each(|number| commit.add_freed(*number));
         let savepoint = Savepoint { version, next_page: self.next_page, expiries: self.expiries };
         self.undo.commit(std::mem::replace(&mut self.committed, savepoint));
