@@ -71,7 +71,10 @@ pub(crate) fn uncaught(lua: &Lua, raised: Value) -> Error {
             Ok(Value::String(text)) if !text.as_bytes().is_empty() => error_reply(text.as_bytes()),
             _ => Error::runtime("unknown error"),
         },
-        Value::String(text) if text == OUT_OF_MEMORY => Error::MemoryError(OUT_OF_MEMORY.into()),
+        // `coroutine.wrap` puts a position in front.
+        Value::String(text) if text.as_bytes().ends_with(OUT_OF_MEMORY.as_bytes()) => {
+            Error::MemoryError(OUT_OF_MEMORY.into())
+        }
         Value::Boolean(truth) => Error::runtime(truth),
         other => match lua.coerce_string(other.clone()) {
             Ok(Some(text)) => Error::runtime(shortened(&text.as_bytes())),

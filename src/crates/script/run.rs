@@ -91,6 +91,10 @@ impl Run {
         self.steps.set(0);
         self.steps_per_hook.set(STEPS_PER_HOOK);
         let result = self.host.lend(host, || watchdog::watch(lua, thread, STEPS_PER_HOOK, body));
+        // A script that was stopped has not taken its last reply, which may be large.
+        if self.is_overdue.get() {
+            self.reply.take();
+        }
         if let Some(panic) = self.panic.take() {
             std::panic::resume_unwind(panic);
         }

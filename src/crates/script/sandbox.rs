@@ -15,6 +15,12 @@ pub(crate) const LIBRARY_NAME: &str = "@user_function";
 /// The name of this crate's Lua code in messages.
 pub(crate) const OWN_NAME: &str = "@sandbox";
 
+/// The strings that the garbage collector must not free. The parser of Lua 5.1 does not protect a script's name from it
+/// (CVE-2025-49844). And `lua_resume` creates its two messages outside any protected call, where a lack of memory would end
+/// the process.
+const KEPT_STRINGS: [&str; 4] =
+    [SCRIPT_NAME, LIBRARY_NAME, "C stack overflow", "cannot resume non-suspended coroutine"];
+
 /// The compiler's time is quadratic in the length of a chain of these words, and the time limit cannot interrupt it.
 const JUMP_WORDS: [&[u8]; 4] = [b"and", b"or", b"elseif", b"break"];
 const JUMP_WORDS_MAX: usize = 5000;
@@ -34,8 +40,7 @@ pub(crate) struct Sandbox {
     /// By [`Entry`].
     enter: [RegistryKey; 3],
     starter: raw::Starter,
-    /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). These handles do.
-    _names: [LuaString; 2],
+    _kept_strings: Vec<LuaString>,
 }
 
 impl Sandbox {
@@ -59,13 +64,13 @@ impl Sandbox {
         let (globals, enter_script, shared): (_, _, Table) = load(include_str!("sandbox.lua")).call(helpers.table)?;
         let (function_globals, enter_body, enter_function) =
             load(include_str!("functions.lua")).call((shared, FLAGS))?;
-        let _names = [lua.create_string(SCRIPT_NAME)?, lua.create_string(LIBRARY_NAME)?];
+        let _kept_strings = KEPT_STRINGS.iter().map(|text| lua.create_string(text)).collect::<Result<_>>()?;
         Ok(Self {
             globals,
             function_globals,
             enter: [enter_script, enter_body, enter_function],
             starter: raw::Starter::new(lua)?,
-            _names,
+            _kept_strings,
         })
     }
 

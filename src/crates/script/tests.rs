@@ -228,6 +228,26 @@ fn a_lower_memory_limit_holds_for_lua_and_for_buffers() {
     assert!(interpreter.memory_bytes() > 0, "a small state is kept");
 }
 
+#[test]
+fn coroutines_without_memory_fail_with_an_error() {
+    let too_deep = "
+        local chain, keep, n = {}, {}, 0
+        for i = 1, 210 do
+          chain[i] = coroutine.wrap(function() for j = 1, 9 do end coroutine.yield() chain[i + 1]() end)
+          chain[i]()
+        end
+        for i = 1, 9000 do keep[i] = false end
+        local function large() while true do n = n + 1 keep[n] = string.rep('x', 60000) .. n end end
+        local function small() while true do local last = keep[9000] keep[9000] = function() return last end end end
+        local function tiny() while true do n = n + 1 keep[n] = function() end end end
+        pcall(large) pcall(small) pcall(tiny)
+        chain[1]()";
+    for source in [too_deep, "coroutine.wrap(function() local t = {} for i = 1, 1e6 do t[i] = i end end)()"] {
+        let (_, reply) = eval(&mut Interpreter::with_memory_limit(4 << 20), source, Protocol::Resp2, usize::MAX);
+        assert!(reply.contains("memory-limit"), "{source}: {reply}");
+    }
+}
+
 /// The texts are those of redis-server 8.8.
 #[test]
 fn numbers_convert_as_in_redis() {
