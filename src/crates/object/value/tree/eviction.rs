@@ -75,6 +75,9 @@ impl Tree {
                 self.undo.forget_commits();
             }
         }
+        if self.dirty.is_empty() {
+            self.dirty = Vec::new();
+        }
         if nodes.table.capacity() > 8 * nodes.table.len() + 64 {
             nodes.table.shrink_to_fit();
             nodes.order.shrink_to_fit();
