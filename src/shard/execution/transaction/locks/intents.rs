@@ -326,6 +326,8 @@ impl<D: Disk> Execution<D> {
                 Some(dot) => {
                     self.transactions.cleanups.defer_checkpoint(&mut held.round, dot);
                     let after = held.voting.as_mut().and_then(|voting| voting.after.take());
+                    // The store adds a FLUSHALL to the context of a key that was absent, and the cleanup has to name all of that.
+                    let after = after.filter(|after| after.context.floor() >= core.cluster.view.dead);
                     resolved = after.map(|after| after.into_object(dot));
                 }
                 None => assert!(mutated(Mutation::CommitBeforeIntents), "a commit follows all its intents"),
