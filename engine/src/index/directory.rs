@@ -232,6 +232,7 @@ impl KeyDirectory {
     }
 
     /// The database that an entry's key counts for.
+    #[inline(always)]
     pub(crate) fn database_of(&self, partition: u16, entry: &Entry) -> Database {
         self.extra_of(partition, entry).unwrap_or_default().database
     }

@@ -241,7 +241,7 @@ impl Entry {
     }
 
     /// Packs the entry. Asserts that its fields are in range.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn pack(&self) -> PackedEntry {
         assert!(self.clock > Clock::ZERO, "no dot carries the zero clock");
         assert!(self.actor_slot < ACTOR_SLOTS, "an actor slot has 12 bits");

@@ -107,7 +107,7 @@ impl<S: Slot> Table<S> {
     }
 
     /// Bytes allocated.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bytes(&self) -> usize {
         self.chunks.len() * CHUNK_BYTES + self.chunks.capacity() * size_of::<usize>()
     }

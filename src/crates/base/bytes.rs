@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A string that [`put_bytes`] wrote.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&mut self) -> Result<&'a [u8], VarintError> {
         // Most strings are short, and their length is one byte.
         let length = match self.rest() {

@@ -138,7 +138,7 @@ impl Task {
         if let Origin::Client(command) = &self.origin { Some(command) } else { None }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn target(&self) -> Target<'_> {
         match &self.origin {
             Origin::Client(command) => command.target(),
