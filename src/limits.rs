@@ -118,6 +118,9 @@ pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 /// A batch with so many keys takes no further transaction, and under `auto` a MULTI with more runs key by key.
 pub(crate) const BATCH_KEYS_MAX: usize = 10_000;
+/// The most leased locks of transactions on the keys of one core. Each takes one of the 28,672 requests that the core's commands
+/// may have in the replication protocol.
+pub(crate) const LEASES_MAX: usize = 24 << 10;
 /// The memory that a transaction takes for each of its keys, beside the name and a value of 1 KiB or more.
 pub(crate) const TRANSACTION_KEY_BYTES: usize = 3 << 10;
 /// A transaction may write values of so many bytes without reserving memory for them. COPY and RENAME move no more.

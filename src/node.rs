@@ -30,6 +30,7 @@ use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::event_queue::EventQueue;
 use crate::node::shared::flushes::Flushes;
+use crate::node::shared::lease_turn::LeaseTurn;
 use crate::node::shared::memory_budget::MemoryBudget;
 use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
@@ -107,6 +108,7 @@ pub struct Node {
     /// The cores' progress in cluster-wide FLUSHALLs.
     pub flushes: Flushes,
     pub(crate) transaction_gate: TransactionGate,
+    pub(crate) lease_turn: Arc<LeaseTurn>,
     pub(crate) events: EventQueue,
     /// Grows before a write is acknowledged with a smaller W or DW than it began with.
     pub(crate) shrunk_writes: Arc<AtomicU64>,
@@ -208,6 +210,7 @@ impl Node {
             shrunk_writes: Arc::default(),
             flushes: Flushes::new(map.cores()),
             transaction_gate: TransactionGate::default(),
+            lease_turn: Arc::default(),
             slow_commands: Arc::default(),
             monitors: Arc::default(),
             events: EventQueue::default(),

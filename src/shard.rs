@@ -388,6 +388,12 @@ impl<D: Disk> Shard<D> {
         self.execution.transactions.thresholds.short_passes = short_passes;
     }
 
+    /// Lets transactions have so many leased locks on this core's keys.
+    #[cfg(feature = "testing")]
+    pub fn limit_leases(&mut self, leases_max: usize) {
+        self.execution.transactions.thresholds.leases_max = leases_max;
+    }
+
     /// Gives every round of a transaction a prepare phase, as if its keys were contended.
     #[cfg(feature = "testing")]
     pub fn set_prepares_transactions(&mut self, always: bool) {

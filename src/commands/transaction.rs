@@ -161,6 +161,8 @@ pub(crate) enum RefusalKind {
     Unmerged,
     /// It exceeds a limit of transactions.
     Limit,
+    /// The core of a key has no lease left for its lock (rule TX35).
+    NoLease,
     Other,
 }
 

@@ -7,6 +7,7 @@ pub mod control_inbox;
 pub(crate) mod event_queue;
 pub mod flushes;
 pub(crate) mod functions;
+pub(crate) mod lease_turn;
 pub(crate) mod memory_budget;
 pub(crate) mod monitors;
 pub(crate) mod page_budget;

@@ -9,6 +9,7 @@
 //! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
 
 mod attempt;
+mod lease_shortage;
 mod long_pass;
 mod two_phase;
 mod votes;
@@ -43,6 +44,8 @@ use crate::shard::execution::memory_waiters::MemoryWaiter;
 use crate::shard::execution::owned_key::key_of;
 use attempt::Attempt;
 pub(in crate::shard) use attempt::Thresholds;
+use lease_shortage::Turn;
+pub(super) use lease_shortage::no_lease;
 pub(in crate::shard::execution) use long_pass::LongPass;
 use long_pass::PassThread;
 use votes::Votes;
@@ -105,6 +108,7 @@ pub(super) struct TransactionBatch {
     unavailable: BTreeMap<u128, Refusal>,
     /// Its passes run on a separate thread.
     is_long: bool,
+    turn: Turn,
 }
 
 impl TransactionBatch {
@@ -255,6 +259,7 @@ impl Batches {
             findings: Vec::new(),
             unavailable: BTreeMap::new(),
             is_long: false,
+            turn: Turn::NotNeeded,
         };
         core.counts.add(Metric::TransactionBatches, 1);
         self.restart(Box::new(batch), 0);
@@ -321,10 +326,10 @@ impl<D: Disk> Execution<D> {
                     self.transactions.split_batch(core, batch, &refusal(RefusalKind::Other, blocking::RESERVED));
                     continue;
                 }
-                if self.transactions.local.try_enter(core) {
+                if batch.turn.try_take(core) && self.transactions.local.try_enter(core) {
                     batch.begin_attempt(core, self.engine().hash_key(), self.transactions.thresholds);
                 } else {
-                    // The FLUSHALL that has closed the gate may wait for a command that needs this memory.
+                    // The batch that has the turn, or the FLUSHALL that has closed the gate, may wait for this memory.
                     drop(batch.memory.close());
                 }
             }
@@ -340,6 +345,9 @@ impl<D: Disk> Execution<D> {
         self.request_locks(core, &mut batch);
         if batch.attempt.fetches > 0 {
             return self.transactions.batches.keep(batch);
+        }
+        if batch.attempt.lacks_lease {
+            return self.transactions.on_lease_shortage(core, batch);
         }
         if batch.attempt.has_failed_fetch && batch.attempt.granted.has_own_copy() {
             return self.transactions.restart_with_leases(core, batch);
@@ -598,6 +606,7 @@ impl Transactions {
         attempt.progress_us = core.now_us();
         if let Err(refusal) = &grant {
             attempt.locks.on_answer(key.hash, false);
+            attempt.lacks_lease |= refusal.kind == RefusalKind::NoLease;
             if refusal.kind == RefusalKind::NoQuorum {
                 attempt.fails_fast = true;
                 batch.unavailable.insert(key.hash, refusal.clone());

@@ -21,6 +21,7 @@ use annulus_object::value::tree::TreeId;
 use annulus_object::{Clock, Dot, Fullness, KeyMap};
 use smallvec::SmallVec;
 
+use super::coordinator::no_lease;
 use super::message::{BatchRef, Message};
 use super::{BatchMemory, CleanupWaiter, Transactions, refusal, refusal_of};
 use crate::commands::call::Stop;
@@ -447,11 +448,7 @@ impl<D: Disk> Execution<D> {
         };
         let mut grant = match self.lender(core).copy_key(&round.tasks[0], object, fetched, fullness) {
             Ok(Ok(grant)) => grant,
-            Ok(Err(refusal)) => {
-                self.release(core, &round);
-                self.transactions.on_task_failed(&round.tasks[0], refusal);
-                return self.tasks.end_batch(hash);
-            }
+            Ok(Err(refusal)) => return self.refuse_round(core, &round, refusal),
             Err(missing) => return self.postpone_lock(core, answers, round, missing),
         };
         let mut held = HeldLock::new(batch, round, &grant);
@@ -466,11 +463,23 @@ impl<D: Disk> Execution<D> {
                 held.round.prepare = None;
                 held.kind = LockKind::Optimistic;
                 grant.kind = LockKind::Optimistic;
-            } else {
+            } else if self.transactions.locks.leased.len() < self.transactions.thresholds.leases_max {
                 self.transactions.locks.leased.insert(hash, ());
+            } else {
+                if let Some(tree) = grant.into_tree() {
+                    self.trees.cache.put(hash, tree);
+                }
+                return self.refuse_round(core, &held.round, no_lease());
             }
         }
         self.hand_out(held, grant);
+    }
+
+    /// Ends the round of a lock that is not granted.
+    fn refuse_round(&mut self, core: &Core, round: &Round, refusal: Refusal) {
+        self.release(core, round);
+        self.transactions.on_task_failed(&round.tasks[0], refusal);
+        self.tasks.end_batch(round.hash);
     }
 
     /// Keeps a lock that has had its turn, and sends its grant to the coordinator.
@@ -560,6 +569,9 @@ impl<D: Disk> Execution<D> {
 
     fn end_lock(&mut self, core: &Core, held: &HeldLock) {
         self.release(core, &held.round);
+        if held.kind == LockKind::Leased && !self.transactions.locks.leased.is_empty() {
+            self.transactions.locks.leased.remove(&held.round.hash);
+        }
         self.transactions.remove_lock(held.round.hash, held.batch);
         self.tasks.end_batch(held.round.hash);
     }

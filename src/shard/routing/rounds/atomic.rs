@@ -77,7 +77,7 @@ impl Ended {
                 RefusalKind::NoQuorum | RefusalKind::Unmerged if needs_majority => None,
                 RefusalKind::NoQuorum | RefusalKind::Unmerged => Some(FallbackCause::Unavailable),
                 RefusalKind::Limit => Some(FallbackCause::Limit),
-                RefusalKind::Other => None,
+                RefusalKind::NoLease | RefusalKind::Other => None,
             },
             Outcome::InDoubt(_) if mutated(Mutation::PerKeyAfterDoubt) => Some(FallbackCause::Unavailable),
             Outcome::InDoubt(_) | Outcome::Done { .. } | Outcome::WatchFailed => None,

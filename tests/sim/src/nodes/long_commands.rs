@@ -10,6 +10,8 @@ pub(super) struct LongCommands {
     pub arguments_max: Option<usize>,
     /// The keys beyond which locks are optimistic, and the short passes after which a script pauses for its keys.
     pub small_transactions: Option<(usize, u32)>,
+    /// The most leased locks of a core; `None` for the server's own limit.
+    pub leases_max: Option<usize>,
     /// The duration of each one in a scripted run.
     pub fixed_duration: Option<Instant>,
 }
@@ -20,6 +22,7 @@ impl LongCommands {
             random: Random::new(seed, Consumer::Turns, 7),
             arguments_max: None,
             small_transactions: None,
+            leases_max: None,
             fixed_duration: None,
         }
     }
@@ -32,6 +35,7 @@ impl LongCommands {
     pub(super) fn maybe_enlarge_transactions(&mut self, seed: u64) {
         let mut random = Random::new(seed, Consumer::Turns, 107);
         self.small_transactions = random.one_in(5).then(|| (*random.pick(&[0, 0, 1, 2]), *random.pick(&[0, 4])));
+        self.leases_max = random.one_in(20).then_some(8);
     }
 
     /// A few outlast the lease of their Paxos round.

@@ -533,6 +533,9 @@ impl World {
             if let Some((leased_keys, short_passes)) = self.long_commands.small_transactions {
                 shard.limit_small_transactions(leased_keys, short_passes);
             }
+            if let Some(leases_max) = self.long_commands.leases_max {
+                shard.limit_leases(leases_max);
+            }
             if self.shape.is_cache {
                 let core_bytes = super::cache::memory_bytes(self.seed, index) as u64;
                 shard.limit_page_cache(core_bytes * u64::from(machine.cores));

@@ -24,11 +24,18 @@ pub(in crate::shard) struct Thresholds {
     pub(in crate::shard) short_passes: u32,
     /// Without this, every round of a transaction has a prepare phase (rule TX32).
     pub(in crate::shard) uses_own_copies: bool,
+    /// The most leased locks on the keys of one core (rule TX35).
+    pub(in crate::shard) leases_max: usize,
 }
 
 impl Default for Thresholds {
     fn default() -> Self {
-        Self { leased_keys: limits::BATCH_KEYS_MAX, short_passes: 4, uses_own_copies: true }
+        Self {
+            leased_keys: limits::BATCH_KEYS_MAX,
+            short_passes: 4,
+            uses_own_copies: true,
+            leases_max: limits::LEASES_MAX,
+        }
     }
 }
 
@@ -45,6 +52,8 @@ pub(super) struct Attempt {
     pub(super) own_copies_except: Option<KeyMap<()>>,
     /// A page was not found, perhaps because an own copy is stale.
     pub(super) has_failed_fetch: bool,
+    /// A participant has had no lease left.
+    pub(super) lacks_lease: bool,
     /// The memory of the keys, without their values.
     key_bytes: usize,
     /// Its keys have found no room, so it locks no more.

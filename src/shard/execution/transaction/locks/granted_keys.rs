@@ -22,6 +22,7 @@ pub(in crate::shard::execution::transaction) struct GrantedKeys {
     has_local_lock: bool,
     has_paxos_lock: bool,
     has_unleased_lock: bool,
+    leases: usize,
     /// The keys that were read from this node's own copy.
     own_copies: KeyMap<AllowedUses>,
 }
@@ -44,6 +45,7 @@ impl GrantedKeys {
         self.has_local_lock |= grant.is_local;
         self.has_paxos_lock |= !grant.is_local;
         self.has_unleased_lock |= grant.kind != LockKind::Leased;
+        self.leases += usize::from(grant.kind == LockKind::Leased);
         if grant.kind == LockKind::OwnCopy {
             self.own_copies.insert(hash, grant.uses);
         } else if self.has_own_copy() {
@@ -54,6 +56,11 @@ impl GrantedKeys {
 
     pub(in crate::shard::execution::transaction) fn has_unleased_lock(&self) -> bool {
         self.has_unleased_lock
+    }
+
+    /// The number of leased locks that were granted.
+    pub(in crate::shard::execution::transaction) fn leases(&self) -> usize {
+        self.leases
     }
 
     pub(in crate::shard::execution::transaction) fn has_own_copy(&self) -> bool {

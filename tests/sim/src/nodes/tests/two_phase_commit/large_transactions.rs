@@ -1,4 +1,4 @@
-//! The rules TX29 to TX31, on transactions of a few keys that count as large.
+//! The rules TX29 to TX31 and TX35, on transactions of a few keys that count as large.
 
 use annulus::node::telemetry::metrics::Metric;
 
@@ -104,4 +104,33 @@ fn a_script_that_follows_a_chain_of_keys_needs_few_passes() {
     stage.world.run_for(20 * MILLISECOND);
     let passes = stage.world.count(Metric::LongCommands);
     assert!((1..=6).contains(&passes), "{passes} passes have paused");
+}
+
+/// A script that increments so many keys with a prefix.
+fn increments(prefix: &str, count: usize) -> String {
+    let keys: Vec<_> = (0..count).map(|number| format!("{prefix}{number}")).collect();
+    format!("EVAL <calls> {count} {} INCR,{}", keys.join(" "), keys.join(" INCR,"))
+}
+
+#[test]
+fn batches_that_lack_leases_together_run_one_after_the_other() {
+    let mut stage = Stage::new([1, 1]);
+    stage.on_each_core(|shard| shard.limit_leases(12));
+    let mut clients = Vec::new();
+    for prefix in ["a", "b", "c", "d", "e"] {
+        clients.push(stage.begin_until(0, &increments(prefix, 9), |_, it| it.kind == Prepare));
+        stage.world.run_for(MILLISECOND);
+    }
+    stage.world.deliver_held();
+    for client in clients {
+        assert_eq!(stage.receive(client, 1), ["1"; 9].join(" "));
+    }
+}
+
+#[test]
+fn a_transaction_that_needs_more_leases_than_a_core_has_is_refused() {
+    let mut stage = Stage::new([1, 1]);
+    stage.on_each_core(|shard| shard.limit_leases(12));
+    assert_eq!(stage.ask(0, &increments("a", 13)), "-ERR");
+    assert_eq!(stage.ask(0, &increments("a", 12)), ["1"; 12].join(" "));
 }
