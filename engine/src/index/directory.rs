@@ -90,16 +90,15 @@ impl KeyDirectory {
     /// The context entries in an entry's row.
     #[inline(always)]
     pub(crate) fn context_of(&self, partition: u16, entry: &Entry) -> &[(Actor, Clock)] {
-        if entry.flags.contains(Flags::EXTRA) { self.side.context_of(partition, entry.hash) } else { &[] }
+        // Most rows exist only for an expiry time or an intent, and need no lookup here.
+        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
+        if may_have_context { self.side.context_of(partition, entry.hash) } else { &[] }
     }
 
     /// Whether an entry is a single version whose dot and context floor are its whole context.
     #[inline]
     pub(crate) fn is_plain(&self, partition: u16, entry: &Entry) -> bool {
-        // Most rows exist only for an expiry time, and need no lookup here.
-        let may_have_context = entry.flags.contains(Flags::EXTRA) && self.side.has_contexts(partition);
-        let has_context = || !self.side.context_of(partition, entry.hash).is_empty();
-        !(entry.has_siblings() || may_have_context && has_context())
+        !entry.has_siblings() && self.context_of(partition, entry).is_empty()
     }
 
     /// The versions of an entry. For a purged key, only the context that it hides.

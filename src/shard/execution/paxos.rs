@@ -129,7 +129,7 @@ impl Round {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn target(&self) -> Target<'_> {
         self.tasks[0].target()
     }

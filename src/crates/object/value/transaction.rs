@@ -263,7 +263,7 @@ pub struct IntentOutline<'a> {
 
 impl<'a> IntentOutline<'a> {
     /// Parses a stored value.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn decode(stored: &'a [u8]) -> Option<Self> {
         if !is_intent(stored) {
