@@ -381,7 +381,7 @@ impl<D: Disk> Shard<D> {
         self.execution.worker.arguments_max = arguments_max;
     }
 
-    /// Lets a transaction's locks be optimistic beyond so many keys, and its scripts pause after so many short passes.
+    /// Lets a transaction count as large beyond so many keys, and its scripts pause after so many short passes.
     #[cfg(feature = "testing")]
     pub fn limit_small_transactions(&mut self, leased_keys: usize, short_passes: u32) {
         self.execution.transactions.thresholds.leased_keys = leased_keys;

@@ -40,11 +40,6 @@ const IN_FLIGHT_MAX: usize = 256;
 /// The table of delayed cleanups keeps room for so many after a large batch.
 const KEPT_CAPACITY: usize = 4096;
 
-/// Whether a batch writes so many keys that it gets a commit record of its own, and its cleanups yield to all others.
-pub(super) fn is_large(written_keys: usize) -> bool {
-    written_keys > limits::BATCH_KEYS_MAX
-}
-
 /// Who learns the result of a cleanup.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard::execution) enum CleanupWaiter {
@@ -182,10 +177,10 @@ impl Cleanups {
         number: u64,
         id: BatchId,
         keys: usize,
+        is_large: bool,
         removal: RecordChange,
         memory: Option<Reservation>,
     ) {
-        let is_large = is_large(keys);
         if !is_large {
             self.awaited_keys += keys;
         }
@@ -242,7 +237,8 @@ impl Transactions {
     /// Cleans the keys of an entry that is chosen.
     pub(super) fn sweep_entry(&mut self, core: &Core, id: BatchId, names: &[Vec<u8>]) {
         let batch = BatchRef { core: core.number, number: self.batches.next_number() };
-        self.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
+        let is_large = self.thresholds.is_large_commit(names.len());
+        self.cleanups.await_keys(batch.number, id, names.len(), is_large, RecordChange::Forget, None);
         for key in names.iter().map(|name| owned_key(core, name)) {
             self.mailbox.send(core.map.core_of(key.partition), Message::Clean { key: Box::new(key), batch });
         }

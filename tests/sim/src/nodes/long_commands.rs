@@ -8,7 +8,7 @@ pub(super) struct LongCommands {
     random: Random,
     /// `None` for the server's own limit.
     pub arguments_max: Option<usize>,
-    /// The keys beyond which locks are optimistic, and the short passes after which a script pauses for its keys.
+    /// The keys beyond which a transaction is large, and the short passes after which a script pauses for its keys.
     pub small_transactions: Option<(usize, u32)>,
     /// The most leased locks of a core; `None` for the server's own limit.
     pub leases_max: Option<usize>,

@@ -18,7 +18,7 @@ const SHORT_PASS_SHARE: usize = 4;
 /// The sizes from which an attempt works differently. The simulator lowers them.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard) struct Thresholds {
-    /// With more keys, its locks are optimistic (rule TX29).
+    /// With more keys, its locks are optimistic (rule TX29), and its commit is large.
     pub(in crate::shard) leased_keys: usize,
     /// After so many short passes, a pass waits for the keys that it finds (rule TX31).
     pub(in crate::shard) short_passes: u32,
@@ -36,6 +36,13 @@ impl Default for Thresholds {
             uses_own_copies: true,
             leases_max: limits::LEASES_MAX,
         }
+    }
+}
+
+impl Thresholds {
+    /// Whether a batch writes so many keys that it gets a commit record of its own, and its cleanups yield to all others.
+    pub(in crate::shard::execution::transaction) fn is_large_commit(&self, written_keys: usize) -> bool {
+        written_keys > self.leased_keys
     }
 }
 

@@ -15,7 +15,6 @@ use super::{Phase, STRICT_ATTEMPTS, TransactionBatch};
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::transaction::cleanup::is_large;
 use crate::shard::execution::transaction::commit_records::RecordChange;
 use crate::shard::execution::transaction::locks::Vote;
 use crate::shard::execution::transaction::message::Message;
@@ -100,14 +99,14 @@ impl Transactions {
         if let Some(id) = votes.id {
             let decision = if votes.needs_entry() { decision } else { Decision::Aborted };
             self.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
-            let is_large = is_large(votes.intents().len());
+            let is_large = self.thresholds.is_large_commit(votes.intents().len());
             for key in votes.intents().iter().map(|hash| batch.attempt.keys[hash].borrow()) {
                 self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision, is_large });
             }
             if decision == Decision::Committed {
                 let keys = votes.intents().len();
                 let memory = batch.memory.close();
-                self.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
+                self.cleanups.await_keys(batch.number, id, keys, is_large, RecordChange::Remove, memory);
             }
         }
         match (decision, votes.veto) {
@@ -149,7 +148,7 @@ impl Transactions {
         let holds_rewrites = batch.aborts > 0 && keys.len() > 1 && !skips_intent;
         let needs_id = holds_rewrites || written().count() > usize::from(skips_intent);
         let id = needs_id.then(|| self.records.new_batch_id(core, store, batch.attempt.granted.highest()));
-        if is_large(written().count()) {
+        if self.thresholds.is_large_commit(written().count()) {
             self.records.leave_record();
         }
         if let Some(id) = id {
