@@ -1,7 +1,10 @@
 //! Clients that turn replies off, disconnect, reconnect, read slowly, or send malformed input.
 
+use std::sync::mpsc::TrySendError;
+
 use super::*;
 use crate::limits;
+use crate::node::shared::rdb_download::{CHUNK_BYTES, CHUNKS_MAX};
 
 #[test]
 fn client_reply_off_skip_on() {
@@ -158,6 +161,29 @@ fn what_comes_behind_a_line_of_another_protocol_is_no_command() {
         assert!(cluster.clients[other].closed && cluster.replies(other).is_empty(), "{}", request.escape_ascii());
         cluster.expect(user, "EXISTS k", &[":1|"]);
     }
+}
+
+#[test]
+fn a_client_that_stops_reading_its_rdb_file_is_closed() {
+    let mut cluster = Cluster::new(1, 0);
+    let client = cluster.connect(0);
+    cluster.expect(client, "REPLCONF rdb-only 1", &["+OK|"]);
+    cluster.clients[client].reads = false;
+    cluster.say(client, "SYNC");
+    cluster.turns(0, 3);
+    let request = cluster.cores[0].shard.take_rdb_request().expect("the download has begun");
+    for _ in 0..2 {
+        for _ in 0..CHUNKS_MAX {
+            request.chunks.try_send(vec![0; CHUNK_BYTES]).expect("the core has taken the earlier chunks");
+        }
+        cluster.turns(0, 3);
+    }
+    for is_closed in [false, true] {
+        cluster.now.steady_ns += limits::RDB_DOWNLOAD_STALL_US * 1000 * 2 / 3;
+        cluster.turns(0, 3);
+        assert_eq!(cluster.clients[client].closed, is_closed);
+    }
+    assert!(matches!(request.chunks.try_send(Vec::new()), Err(TrySendError::Disconnected(_))), "the thread ends");
 }
 
 #[test]

@@ -268,6 +268,24 @@ fn expired_fields_are_announced_when_they_are_removed() {
 }
 
 #[test]
+fn a_field_beyond_the_memory_for_timers_expires_without_a_timely_event() {
+    const HASHES: u64 = 150;
+    let (mut world, [client]) = cluster_with::<1>(1, &[("memory-limit", "16mb")]);
+    let subscriber = listen(&mut world, 0, "h");
+    let key = |number: u64| format!("{number:08000}");
+    for number in 0..HASHES {
+        let key = key(number);
+        world.ask(client, &format!("HSET {key} kept 1; HSETEX {key} PX {} FIELDS 1 f 1", 1000 + 10 * number));
+    }
+    world.run_for(4 * SECOND);
+    let announced = heard(&mut world, subscriber).iter().filter(|event| event.starts_with("hexpired")).count();
+    let dropped = world.count(Metric::KeyspaceEventsDropped);
+    assert!((1..HASHES / 2).contains(&dropped), "{dropped}");
+    assert_eq!(announced as u64 + dropped, HASHES);
+    assert_eq!(world.ask(client, &format!("HLEN {}", key(HASHES - 1))), [":1"]);
+}
+
+#[test]
 fn events_beyond_the_limit_are_dropped_and_counted() {
     let (mut world, [client]) = cluster::<1>(1);
     let subscriber = listen(&mut world, 0, "$");
@@ -289,7 +307,7 @@ fn events_that_wait_for_the_log_have_the_limit_of_the_queue() {
     let (mut world, [client]) = cluster_with::<1>(1, &[("memory-limit", "16mb")]);
     let subscriber = listen(&mut world, 0, "$");
     // Each script has more events than twice the limit.
-    for key in [b'a', b'b', b'c'] {
+    for key in *b"abc" {
         let script = b"for i = 1, 300 do redis.call('incr', KEYS[1]) end return 1";
         world.say_bytes(client, &[b"EVAL", script, b"1", &[key; 8000]]);
     }

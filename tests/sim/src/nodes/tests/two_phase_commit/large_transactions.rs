@@ -88,22 +88,52 @@ fn an_absent_key_is_validated_before_its_tombstone_can_be_purged() {
     assert_eq!(retries(), 0);
 }
 
+const LINKS: usize = 150;
+
+/// Stores keys with a prefix, each of which has the name of the next one as its value.
+fn store_chain(stage: &mut Stage, prefix: &str) {
+    let chain: Vec<_> = (0..LINKS).map(|link| format!("{prefix}:{link} {prefix}:{}", link + 1)).collect();
+    assert_eq!(stage.ask(0, &format!("MSET {}", chain.join(" "))), "+OK");
+}
+
+/// Begins a script that returns the last value of a chain.
+fn follow_chain(stage: &mut Stage, prefix: &str) -> Client {
+    stage.world.long_commands.fixed_duration = Some(1);
+    let script = format!("local key = KEYS[1] for _ = 1, {LINKS} do key = redis.call('get', key) end return key");
+    let client = stage.world.client(0, 0);
+    stage.world.say_bytes(client, &[b"EVAL", script.as_bytes(), b"1", format!("{prefix}:0").as_bytes()]);
+    client
+}
+
 #[test]
 fn a_script_that_follows_a_chain_of_keys_needs_few_passes() {
-    const LINKS: usize = 150;
     let mut stage = Stage::new([1, 1]);
-    let chain: Vec<_> = (0..LINKS).map(|link| format!("c{link} c{}", link + 1)).collect();
-    assert_eq!(stage.ask(0, &format!("MSET {}", chain.join(" "))), "+OK");
-    stage.world.long_commands.fixed_duration = Some(1);
-    let script = format!("local key = 'c0' for _ = 1, {LINKS} do key = redis.call('get', key) end return key");
-    let client = stage.world.client(0, 0);
+    store_chain(&mut stage, "a");
     let began = stage.world.now;
-    stage.world.say_bytes(client, &[b"EVAL", script.as_bytes(), b"0"]);
-    assert_eq!(stage.receive(client, 1), format!("c{LINKS}"));
+    let client = follow_chain(&mut stage, "a");
+    assert_eq!(stage.receive(client, 1), format!("a:{LINKS}"));
     assert!(stage.world.now < began + SECOND);
     stage.world.run_for(20 * MILLISECOND);
     let passes = stage.world.count(Metric::LongCommands);
     assert!((1..=6).contains(&passes), "{passes} passes have paused");
+}
+
+#[test]
+fn more_scripts_follow_chains_than_may_pause_at_once() {
+    let prefixes = ["a", "b", "c", "d", "e"];
+    let mut stage = Stage::new([1, 1]);
+    for prefix in prefixes {
+        store_chain(&mut stage, prefix);
+    }
+    let mut clients = Vec::new();
+    for prefix in prefixes {
+        clients.push((follow_chain(&mut stage, prefix), prefix));
+        // Scripts that arrive together would share a batch.
+        stage.world.run_for(MILLISECOND);
+    }
+    for (client, prefix) in clients {
+        assert_eq!(stage.receive(client, 1), format!("{prefix}:{LINKS}"));
+    }
 }
 
 /// A script that increments so many keys with a prefix.
