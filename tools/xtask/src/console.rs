@@ -49,9 +49,13 @@ pub(crate) fn ci_binary() -> PathBuf {
     shell::ci_programs().join("annulus")
 }
 
+fn scripts() -> PathBuf {
+    shell::root().join("tools/console")
+}
+
 fn beside_scripts(program: &str, arguments: &[&str]) -> Command {
     let mut command = shell::command(program, arguments);
-    command.current_dir(shell::root().join("tools/console"));
+    command.current_dir(scripts());
     command
 }
 
@@ -68,11 +72,7 @@ pub(crate) fn install() -> Result<(), String> {
 
 /// Installs the packages of the scripts and the lints.
 pub(crate) fn install_packages() -> Result<(), String> {
-    if !shell::exists("npm") {
-        shell::apt("nodejs npm")?;
-    }
-    shell::run(&mut beside_scripts("npm", &["ci", "--no-audit", "--no-fund", "--engine-strict", "--loglevel=error"]))
-        .map(drop)
+    shell::install_node_packages(&scripts())
 }
 
 /// Checks the types, lints and format of the page and of its tests.

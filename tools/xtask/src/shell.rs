@@ -109,6 +109,15 @@ pub(crate) fn apt(packages: &str) -> Result<(), String> {
     run(&mut command("sh", &["-c", &format!("{line} || (apt-get update --quiet && {line})")])).map(|_| ())
 }
 
+/// Installs the locked npm packages of a directory. npm refuses a Node.js that is too old for its `package.json`.
+pub(crate) fn install_node_packages(directory: &Path) -> Result<(), String> {
+    if !exists("npm") {
+        return Err("npm is missing: install Node.js 26 or later".into());
+    }
+    let options = ["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
+    run(command("npm", &options).current_dir(directory)).map(drop)
+}
+
 /// Turns the error of a file operation into a message that names the file.
 pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())

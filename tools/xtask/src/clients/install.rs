@@ -99,13 +99,7 @@ pub(crate) fn node(place: &Path) -> Result<Interpreter, String> {
             std::fs::copy(&from, &to).map_err(|error| format!("{}: {error}", from.display()))?;
         }
     }
-    if !shell::exists("npm") {
-        apt("nodejs npm")?;
-    }
-    shell::run(
-        shell::command("npm", &["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--silent"])
-            .current_dir(&directory),
-    )?;
+    shell::install_node_packages(&directory)?;
     Ok(Interpreter { directory, ..Interpreter::new("node") })
 }
 
