@@ -57,7 +57,7 @@ pub(super) fn spawn_request<T>(
     deliver: impl FnOnce(&Node, T) + Send + 'static,
 ) -> Result<(), String> {
     let more = |requests| (requests < REQUESTS_MAX).then_some(requests + 1);
-    if node.backups.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+    if node.backups.requests.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
         return Err("BUSY too many backup requests are in progress: try again".to_owned());
     }
     let of_thread = Arc::clone(&node);

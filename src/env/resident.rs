@@ -15,12 +15,6 @@ use std::time::{Duration, Instant};
 use mimalloc::MiMalloc;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-// SAFETY: these are the signatures in `mimalloc.h`. The functions have no precondition, and any thread may call them.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-    safe fn mi_malloc(bytes: usize) -> *mut u8;
-}
-
 /// The time between two checks.
 const PERIOD: Duration = Duration::from_millis(4);
 /// Huge pages begin at so many resident bytes for each core.
@@ -41,13 +35,8 @@ unsafe impl GlobalAlloc for Allocator {
         if layout.size() >= LARGE_BYTES {
             make_room(layout.size());
         }
-        // Every block is aligned to a word. An aligned allocation costs up to three times as much, except where the size is a
-        // multiple of the alignment.
-        if layout.align() <= align_of::<usize>() {
-            return mi_malloc(layout.size());
-        }
-        // SAFETY: see above. mimalloc frees a block without its size, so that may be larger.
-        unsafe { MiMalloc.alloc(layout.pad_to_align()) }
+        // SAFETY: see above.
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
@@ -133,7 +122,7 @@ impl Process {
         }
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if is_near_limit && bytes + added_bytes > self.lowest_bytes + self.limit_bytes / SLACK_SHARE {
-            mi_collect(true);
+            mimalloc::collect(true);
             self.lowest_bytes = self.anonymous_bytes().unwrap_or(bytes);
         }
     }

@@ -116,10 +116,8 @@ fn expect_told(cluster: &mut Cluster, ahead: &[i64; NODES]) {
             said.lines().any(|line| line.contains("clock skew") && line.contains(&id))
         });
     }
-    for number in 0..NODES {
-        wait_until("the metrics to show it", || {
-            farthest_ms(cluster.places[number].port + 2_000) >= FIVE_MINUTES_MS - NOISE_MS
-        });
+    for place in &cluster.places[..NODES] {
+        wait_until("the metrics to show it", || farthest_ms(place.port + 2_000) >= FIVE_MINUTES_MS - NOISE_MS);
     }
 }
 

@@ -92,7 +92,8 @@ fn wait_for_two_of_three(early: &[Node]) -> String {
         let (line, is_healthy) = check(early[0].port);
         assert!(!is_healthy, "{line}");
         let is_one = line.split_once("The snapshots of")?.1.matches("not-restored").count() == 1;
-        Some(line.split_once("admin remove ")?.1.split_once(',')?.0.to_owned()).filter(|_| is_one)
+        let node = line.split_once("admin remove ")?.1.split_once(',')?.0;
+        is_one.then(|| node.to_owned())
     };
     wait_until("the status to name the missing snapshot", || missing().is_some());
     for command in ["GET late", "DEL late"] {

@@ -12,10 +12,12 @@ pub fn binary(name: &str, variable: &str) -> PathBuf {
     named.map_or_else(|| build(name), PathBuf::from)
 }
 
-/// Where cargo puts programs; the tests themselves are in `deps` below it.
+/// Where cargo puts programs; the tests themselves are in `build/PACKAGE/HASH/out` below it.
 pub(crate) fn built_beside() -> PathBuf {
     let own = std::env::current_exe().expect("the system knows what runs");
-    own.ancestors().skip(1).find(|path| !path.ends_with("deps")).expect("a program is in a directory").to_owned()
+    let directory = own.parent().expect("a program is in a directory");
+    let levels = if directory.ends_with("out") { 4 } else { 0 };
+    directory.ancestors().nth(levels).expect("cargo has made these directories").to_owned()
 }
 
 /// The profile that the running test was built with.

@@ -222,7 +222,7 @@ pub fn kill(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         return context.refuse(&format!("ERR No such user '{}'", String::from_utf8_lossy(user)));
     }
     let is_skipme = |pair: &[&[u8]]| pair[0].eq_ignore_ascii_case(b"SKIPME");
-    let pairs = args[2..].chunks_exact(2).filter(|pair| !is_skipme(pair)).flatten();
+    let pairs = args[2..].as_chunks::<2>().0.iter().filter(|pair| !is_skipme(*pair)).flatten();
     let mut part: Vec<Vec<u8>> = args[..2].iter().chain(pairs).map(|arg| arg.to_vec()).collect();
     if let Some(id) = filter.not_id {
         part.extend([b"NOTID".to_vec(), id.to_string().into_bytes()]);

@@ -23,7 +23,7 @@ impl TransactionGate {
 
     pub(crate) fn end_part(&self) {
         // A part that another node has sent was not counted.
-        let _ = self.parts.fetch_update(SeqCst, SeqCst, |parts| parts.checked_sub(1));
+        let _ = self.parts.try_update(SeqCst, SeqCst, |parts| parts.checked_sub(1));
     }
 
     pub(crate) fn is_closed(&self) -> bool {

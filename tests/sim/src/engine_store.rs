@@ -190,7 +190,9 @@ impl EngineStore {
             let running = &self.running;
             self.disk.visit_operations(|id, _| {
                 let is_known = |other: &Running| matches!(other.what, Task::Operation { id: other, .. } if other == id);
-                new = new.or(Some(id).filter(|_| !running.iter().any(is_known)));
+                if new.is_none() && !running.iter().any(is_known) {
+                    new = Some(id);
+                }
             });
             let completion = self.disk.end(new?, false);
             self.store.engine_mut().on_completion(completion, now.unix_ms);

@@ -216,7 +216,7 @@ fn search<T>(
     while end > within.start {
         let start = end.saturating_sub(SEARCH_BYTES).max(within.start);
         let part = source.read(start, to_usize(end - start))?;
-        for (index, block) in part.chunks_exact(RUN_BLOCK_BYTES).enumerate().rev() {
+        for (index, block) in part.as_chunks::<RUN_BLOCK_BYTES>().0.iter().enumerate().rev() {
             let at = start + index as u64 * BLOCK;
             if let Some(found) = accept(block, at) {
                 return Ok(Some((at, found)));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use annulus_net::ring::ConnectionId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::connection::{Connection, Outstanding, Step};
 use crate::content::Content;

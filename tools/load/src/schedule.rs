@@ -3,7 +3,7 @@
 //! Invariant: due times depend only on seed, rate and arrival kind. They never decrease, and a late caller gets every
 //! one that it missed.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand_distr::{Distribution, Exp1};
 

@@ -8,7 +8,7 @@ mod parse;
 pub(crate) mod presets;
 
 use annulus_net::resp::writer;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::content::{Content, decimal, head};

@@ -7,7 +7,7 @@
 //! Invariant: with one seed and one thread the sequence of operations and keys is always the same.
 
 use annulus_base::random::SplitMix64;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand_distr::{Distribution, Zipf};
 

@@ -102,7 +102,7 @@ pub(crate) struct Arguments {
     /// Measure the server as the package has it: built by `cargo xtask pgo`
     #[arg(long)]
     pgo: bool,
-    /// Use the release binaries as they are
+    /// Use the release builds of the server and the load generator as they are
     #[arg(long)]
     no_build: bool,
     /// Measure this `annulus` program instead of building one

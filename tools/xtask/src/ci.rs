@@ -179,8 +179,7 @@ fn seed_lints() -> Outcome {
         return Ok(Vec::new());
     }
     std::fs::create_dir_all(&lints).map_err(|error| format!("{}: {error}", lints.display()))?;
-    let parts = [".fingerprint", "build", "deps"].map(|part| shell::ci_programs().join(part));
-    shell::run(shell::command("cp", &["--archive"]).args(parts).arg(lints))
+    shell::run(shell::command("cp", &["--archive"]).arg(shell::ci_programs().join("build")).arg(lints))
 }
 
 /// No server that a user builds has the simulator's deliberate bugs. `cargo run` and `cargo install` must not enable

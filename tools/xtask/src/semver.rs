@@ -10,7 +10,7 @@ use std::process::Command;
 use support::release;
 
 const CHECKER: &str = "cargo-semver-checks";
-const CHECKER_VERSION: &str = "0.51.0";
+const CHECKER_VERSION: &str = "0.52.0";
 /// The flags that the checker would pass.
 const RUSTDOC_FLAGS: &str =
     "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";

@@ -58,11 +58,11 @@ impl<'a> FooterRef<'a> {
         let (entries, rest) = bytes.split_at(trailer.entries as usize * ENTRY_BYTES);
         let (actors, extras) = rest.split_at(trailer.actors as usize * ACTOR_BYTES);
         let footer = Self { entries, actors, extras };
-        let has_siblings = |bytes: &[u8]| {
+        let has_siblings = |bytes: &[u8; ENTRY_BYTES]| {
             let entry = PackedEntry::from_bytes(bytes).map(PackedEntry::unpack);
             entry.is_some_and(|entry| entry.has_siblings())
         };
-        if trailer.format < FORMAT_SIBLINGS && entries.chunks_exact(ENTRY_BYTES).any(has_siblings) {
+        if trailer.format < FORMAT_SIBLINGS && entries.as_chunks::<ENTRY_BYTES>().0.iter().any(has_siblings) {
             return Err(RunError::SiblingsUnknown);
         }
         footer.check_contents(trailer)?;
@@ -70,14 +70,14 @@ impl<'a> FooterRef<'a> {
     }
 
     fn check_contents(&self, trailer: &Trailer) -> Result<(), RunError> {
-        for actor in self.actors.chunks_exact(ACTOR_BYTES) {
+        for actor in self.actors.as_chunks::<ACTOR_BYTES>().0 {
             if Clock::from_raw(u64_at(actor, 8)).is_none() {
                 return Err(RunError::Contents("a clock is out of range"));
             }
         }
         let (mut last, mut extras) = (None, self.extras);
         let records = trailer.run_start..trailer.run_start + trailer.records_bytes;
-        for bytes in self.entries.chunks_exact(ENTRY_BYTES) {
+        for bytes in self.entries.as_chunks::<ENTRY_BYTES>().0 {
             let packed = PackedEntry::from_bytes(bytes).ok_or(RunError::Contents("an entry is empty"))?;
             let entry = packed.unpack();
             if last >= Some(entry.hash) {
@@ -121,7 +121,7 @@ impl<'a> FooterRef<'a> {
     /// The entries, in the order of their hashes.
     pub fn iter(&self) -> impl Iterator<Item = FooterEntry> + use<'a> {
         let Self { entries, actors, mut extras } = *self;
-        entries.chunks_exact(ENTRY_BYTES).map(move |bytes| {
+        entries.as_chunks::<ENTRY_BYTES>().0.iter().map(move |bytes| {
             let entry = PackedEntry::from_bytes(bytes).expect("checked").unpack();
             let mut found = FooterEntry {
                 entry,
@@ -142,9 +142,9 @@ impl<'a> FooterRef<'a> {
                 let Split { extra, siblings, purge_times, rest } =
                     split_extra(extras, entry.has_siblings()).expect("checked");
                 extras = rest;
-                let mut purge_times = purge_times.chunks_exact(PURGE_TIME_BYTES).map(|end| u64_at(end, 0));
+                let mut purge_times = purge_times.as_chunks::<PURGE_TIME_BYTES>().0.iter().map(|end| u64_at(end, 0));
                 if entry.has_siblings() {
-                    let siblings = siblings.chunks_exact(DOT_BYTES);
+                    let siblings = siblings.as_chunks::<DOT_BYTES>().0.iter();
                     found.siblings = Some(siblings.map(|dot| sibling(dot, purge_times.next().unwrap_or(0))).collect());
                 } else {
                     found.ends_at_ms = purge_times.next().unwrap_or(0);
@@ -154,7 +154,7 @@ impl<'a> FooterRef<'a> {
                 if u32_at(extra, 24) & 1 == 1 {
                     (found.actor, found.floor) = (Actor::from_raw(u64_at(extra, 8)), clock(u64_at(extra, 16)));
                 }
-                let context = extra[EXTRA_BYTES..].chunks_exact(ACTOR_BYTES);
+                let context = extra[EXTRA_BYTES..].as_chunks::<ACTOR_BYTES>().0.iter();
                 found.context = context.map(|at| (Actor::from_raw(u64_at(at, 0)), clock(u64_at(at, 8)))).collect();
             }
             found
@@ -182,7 +182,7 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
         return None;
     }
     let (extra, rest) = bytes.split_at_checked(EXTRA_BYTES + entries * ACTOR_BYTES)?;
-    let mut clocks = extra[EXTRA_BYTES..].chunks_exact(ACTOR_BYTES).map(|at| u64_at(at, 8));
+    let mut clocks = extra[EXTRA_BYTES..].as_chunks::<ACTOR_BYTES>().0.iter().map(|at| u64_at(at, 8));
     if !clocks.all(|clock| Clock::from_raw(clock).is_some()) {
         return None;
     }
@@ -194,7 +194,7 @@ fn split_extra(bytes: &[u8], has_siblings: bool) -> Option<Split<'_>> {
     let count = usize::try_from(u64_at(count, 0)).ok()?;
     let (siblings, rest) = rest.split_at_checked(count.checked_mul(DOT_BYTES)?)?;
     let mut last = None;
-    for dot in siblings.chunks_exact(DOT_BYTES) {
+    for dot in siblings.as_chunks::<DOT_BYTES>().0 {
         let clock = Clock::from_raw(u64_at(dot, 8) & !SIBLING_DELETES).filter(|clock| *clock > Clock::ZERO)?;
         let dot = Dot::new(clock, Actor::from_raw(u64_at(dot, 0)));
         if last >= Some(dot) {

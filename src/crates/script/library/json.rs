@@ -226,7 +226,7 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
     if let Some((byte, _)) = ESCAPES.iter().find(|(_, letter)| text.get(1) == Some(letter)) {
         return Some((char::from(*byte), 2));
     }
-    let units = text.chunks_exact(UNIT_BYTES).map_while(|unit| {
+    let units = text.as_chunks::<UNIT_BYTES>().0.iter().map_while(|unit| {
         let digits = unit.strip_prefix(br"\u")?;
         digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16))
     });

@@ -326,7 +326,8 @@ pub(super) fn elements(object: &Object, work: Work) -> Vec<OpId> {
         _ => Some(object.siblings()),
     };
     let values = siblings.unwrap_or_default().iter().filter_map(|sibling| sibling.value.as_deref());
-    let mut all: Vec<OpId> = values.flat_map(|value| value.chunks_exact(4).filter_map(op_of_value)).collect();
+    let mut all: Vec<OpId> =
+        values.flat_map(|value| value.as_chunks::<4>().0).filter_map(|bytes| op_of_value(bytes)).collect();
     all.sort_unstable();
     all.dedup();
     all

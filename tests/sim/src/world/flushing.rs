@@ -120,7 +120,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             let latest = Clock::from_unix_ms(machine.clock.read(self.now).unix_ms + AHEAD_MS_MAX, 0);
             let going = led.leading.go_on(&mut flush, latest, keepers.into_iter(), said);
             let is_over = matches!(going, Going::Overtaken(_) | Going::Ahead(_)) || self.now > led.began + TIMEOUT;
-            machine.led = Some(led).filter(|_| !is_over);
+            machine.led = (!is_over).then_some(led);
         }
         if flush != machine.flushes[node] {
             machine.flushes[node] = flush;

@@ -26,7 +26,7 @@ fn log(directory: &Path, core: u16, name: &str) -> PathBuf {
 /// The trailers of a file, in its order.
 fn trailers(path: &Path) -> Vec<Trailer> {
     let bytes = fs::read(path).unwrap();
-    let blocks = bytes.chunks_exact(RUN_BLOCK_BYTES).enumerate();
+    let blocks = bytes.as_chunks::<RUN_BLOCK_BYTES>().0.iter().enumerate();
     blocks.filter_map(|(n, block)| Trailer::decode(block, (n * RUN_BLOCK_BYTES) as u64).ok()).collect()
 }
 

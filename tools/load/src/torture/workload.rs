@@ -14,7 +14,7 @@ pub(super) mod stream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::conversation::{Answer, Conversation, Failure};

@@ -10,29 +10,23 @@ use super::runner::Context;
 use crate::shell;
 use serde_json::Value;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use support::process::Process;
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// Builds it, where there is one.
-pub(crate) fn build() -> Result<(), String> {
-    if exists() {
-        shell::run(&mut shell::cargo(&["bench", "--locked", "--package", "benches", "--bench", "floor", "--no-run"]))?;
-    }
-    Ok(())
-}
-
-fn exists() -> bool {
-    shell::root().join("benches/floor.rs").exists()
+/// Builds it, and returns its program. Running that directly gives a process that can be awaited and ended.
+pub(crate) fn build() -> Result<PathBuf, String> {
+    let mut cargo = shell::cargo(&["bench", "--locked", "--package", "benches", "--bench", "floor", "--no-run"]);
+    let messages = shell::output(cargo.args(["--message-format", "json-render-diagnostics"]))?;
+    let mut messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let artifact = messages.find(|message| message["target"]["name"] == "floor").unwrap_or_default();
+    artifact["executable"].as_str().map(PathBuf::from).ok_or_else(|| "cargo has not built the floor bench".into())
 }
 
 /// Runs one part on the data disk, with a file of `bytes` bytes; returns its rows.
 pub(crate) fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, String> {
-    if !exists() {
-        return Err("there is no floor bench".into());
-    }
-    let program = newest().ok_or("the floor bench was not built")?;
+    let program = build()?;
     let (programs, options) = (context.programs, context.options);
     let directory = context.scratch.join("floor");
     std::fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -49,17 +43,6 @@ pub(crate) fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<Floor
     }
     let rows = rows(&process.output());
     if rows.is_empty() { Err(process.failure("printed no figures")) } else { Ok(rows) }
-}
-
-/// The program that cargo built last. Running it directly gives a process that can be awaited and ended.
-fn newest() -> Option<PathBuf> {
-    let built = std::fs::read_dir(shell::target().join("release/deps")).ok()?.flatten().filter_map(|entry| {
-        let name = entry.file_name().into_string().ok()?;
-        let is_program = name.strip_prefix("floor-")?.chars().all(|digit| digit.is_ascii_hexdigit());
-        let modified: SystemTime = entry.metadata().ok()?.modified().ok()?;
-        is_program.then(|| (modified, entry.path()))
-    });
-    built.max().map(|(_, path)| path)
 }
 
 /// Parses the whole text if it is JSON, else every line that is.

@@ -268,6 +268,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant")]
     fn neighbouring_leaves_are_one_range_and_all_are_found_in_order() {
         let leaf = |bits: u32, leaf: u64| (leaf << (64 - bits), leaf << (64 - bits) | u64::MAX >> bits);
         assert_eq!(ranges(6, &[3]), [leaf(6, 3).0..=leaf(6, 3).1]);

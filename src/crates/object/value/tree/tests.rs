@@ -277,7 +277,7 @@ impl World {
                 assert_eq!(self.run(|tree| tree.rank_of(borrowed(element).score(), &element.0)), rank);
             }
         }
-        let (mut scanned, mut cursor) = (Vec::new(), Some(0).filter(|_| of_type != CollectionType::List));
+        let (mut scanned, mut cursor) = (Vec::new(), (of_type != CollectionType::List).then_some(0));
         while let Some(from) = cursor {
             let (found, next) =
                 self.run(|tree| tree.scan(from, 7).map(|(found, next)| (owned(found.into_iter()), next)));

@@ -232,8 +232,8 @@ fn a_cache_that_has_evicted_a_commit_record_returns_no_replaced_value() {
         let (mut world, [_, client, _]) = prepared(shape, "MSET a 1 b 1");
         world.orphan_intents("MULTI; INCR a; INCR b; EXEC", &["a", "b"], Fate::Committed);
         let kept = ["a", "b"].map(|key| world.partition_of(key));
-        for node in 1..3 {
-            let engine = world.machines[node].process.as_mut().unwrap().cores[0].shard.as_mut().unwrap().engine();
+        for machine in &mut world.machines[1..3] {
+            let engine = machine.process.as_mut().unwrap().cores[0].shard.as_mut().unwrap().engine();
             let horizon = Clock::from_unix_ms(engine.clock().unix_ms() + 10, 0);
             for partition in (0..16).filter(|partition| !kept.contains(partition)) {
                 engine.raise_eviction_horizon(partition, horizon);

@@ -136,8 +136,8 @@ fn an_acceptor_releases_a_holder_that_hears_nothing() {
     let execution = || {
         let (mut world, [first, .., holder]) = five_nodes("w 2");
         // The holder cannot leave this acceptor, because the others are no majority for it.
-        for from in 0..5 {
-            world.network.links[from][holder].cut_until = LASTING;
+        for links in &mut world.network.links[..5] {
+            links[holder].cut_until = LASTING;
         }
         begin(&mut world, holder, "INCR cart:k");
         world.run_for(20 * MILLISECOND);

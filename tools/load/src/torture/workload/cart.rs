@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Attempt, Draft, Failure, Kind, Turn};
 use crate::torture::conversation::Conversation;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Draft, Failure, Kind, Turn, writes_per_key};
 use crate::torture::history::{Id, Key, Sibling, union, value};

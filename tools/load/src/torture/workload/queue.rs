@@ -1,6 +1,6 @@
 //! Job queues: RPUSH and LPOP. The history has a pop as a delete that has seen its job.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Answer, Draft, Failure, Kind, Turn};
 use crate::torture::history::{Key, Sibling, value};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Attempt, Draft, Failure, Kind, Turn, shown};
 use crate::torture::history::value;

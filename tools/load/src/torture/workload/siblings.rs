@@ -1,6 +1,6 @@
 //! Clients write concurrently to a few keys. Occasionally one replaces the siblings that it read with a single value.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Draft, Failure, Kind, Turn};
 use crate::torture::history::{union, value};

@@ -1,6 +1,6 @@
 //! Priority queues that grow into large collections: ZADD and ZPOPMIN. The history is that of a job queue.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Draft, Failure, Kind, Turn, queue};
 use crate::torture::history::value;

@@ -1,6 +1,6 @@
 //! Streams: XADD and XREVRANGE. The history is that of a job queue without pops.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Attempt, Draft, Failure, Kind, Turn};
 use crate::torture::history::{Key, Sibling, value};
