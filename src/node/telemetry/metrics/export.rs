@@ -56,8 +56,7 @@ impl Exporter {
         for row in &KEYSPACE_METRICS {
             let mut metric = encoder.encode_descriptor(row.name, row.help, None, MetricType::Counter)?;
             for (name, usage) in &totals {
-                // The encoder does not escape label values.
-                let prefix = name.prefix().escape_ascii().to_string().replace('\\', "\\\\").replace('"', "\\\"");
+                let prefix = name.prefix().escape_ascii().to_string();
                 let labels = [("keyspace", prefix), ("db", name.database().number().to_string())];
                 ConstCounter::new((row.value)(usage)).encode(metric.encode_family(&labels)?)?;
             }
@@ -139,10 +138,9 @@ fn encode_cores(
     Ok(())
 }
 
-/// Buckets as (upper bound in seconds, observations in it); the encoder accumulates, and writes the largest number as
-/// +Inf.
+/// Buckets as (upper bound in seconds, observations in it); the encoder accumulates.
 fn buckets(by_upper_us: impl Iterator<Item = (Option<u64>, u64)>) -> Vec<(f64, u64)> {
-    by_upper_us.map(|(upper_us, count)| (upper_us.map_or(f64::MAX, seconds), count)).collect()
+    by_upper_us.map(|(upper_us, count)| (upper_us.map_or(f64::INFINITY, seconds), count)).collect()
 }
 
 fn seconds(microseconds: u64) -> f64 {
