@@ -205,6 +205,8 @@ mod tests {
             let mut tree = Tree::from_packed(TreeId(hash), collection_of(&packed).unwrap(), sizes);
             tree.commit(1);
             tree.trim_log(tree.root_id().version);
+            // This frees the buffer of the commit, so that the size is that of the pages.
+            tree.advance_clock(0, 0);
             cache.put(hash, Box::new(OpenTree::new(tree, paging, 1)));
         }
         let bytes = cache.bytes() / 3;

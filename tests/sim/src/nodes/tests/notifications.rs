@@ -275,12 +275,12 @@ fn a_field_beyond_the_memory_for_timers_expires_without_a_timely_event() {
     let key = |number: u64| format!("{number:08000}");
     for number in 0..HASHES {
         let key = key(number);
-        world.ask(client, &format!("HSET {key} kept 1; HSETEX {key} PX {} FIELDS 1 f 1", 1000 + 10 * number));
+        world.ask(client, &format!("HSET {key} kept 1; HSETEX {key} PX {} FIELDS 1 f 1", 10_000 + 10 * number));
     }
-    world.run_for(4 * SECOND);
+    world.run_for(13 * SECOND);
     let announced = heard(&mut world, subscriber).iter().filter(|event| event.starts_with("hexpired")).count();
     let dropped = world.count(Metric::KeyspaceEventsDropped);
-    assert!((1..HASHES / 2).contains(&dropped), "{dropped}");
+    assert!((1..HASHES / 2).contains(&dropped), "{announced} announced, {dropped} dropped");
     assert_eq!(announced as u64 + dropped, HASHES);
     assert_eq!(world.ask(client, &format!("HLEN {}", key(HASHES - 1))), [":1"]);
 }
