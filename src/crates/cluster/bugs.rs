@@ -79,6 +79,8 @@ pub(crate) const OWN_ACCEPT_MISSES_SET: Bug = Bug::new("own-accept-misses-set");
 pub(crate) const UNCERTAIN_PROPOSAL_REPEATED: Bug = Bug::new("uncertain-proposal-repeated");
 /// A round begins in the event in which its node has accepted a write, and so does not see it.
 pub(crate) const PREPARE_MISSES_OWN_ACCEPT: Bug = Bug::new("prepare-misses-own-accept");
+/// An acceptor is silent while it waits for the others to get its routes, so a forwarded round gets a second proposer.
+pub(crate) const SILENT_DURING_ROUTE_CHANGE: Bug = Bug::new("silent-during-route-change");
 /// A thrifty round asks its first acceptor again, if that has withheld its promise.
 pub(crate) const PREPARE_ASKS_TWICE: Bug = Bug::new("prepare-asks-twice");
 /// A read fetches an object from one replica only, although that has purged it meanwhile.
@@ -125,6 +127,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     OWN_ACCEPT_MISSES_SET,
     UNCERTAIN_PROPOSAL_REPEATED,
     PREPARE_MISSES_OWN_ACCEPT,
+    SILENT_DURING_ROUTE_CHANGE,
     PREPARE_ASKS_TWICE,
     FETCH_NOT_REPEATED,
     RETRIED_READ_KEEPS_ID,

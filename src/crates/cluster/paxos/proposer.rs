@@ -132,6 +132,8 @@ pub(crate) struct Proposer {
     above: Clock,
     /// The routes fingerprint that defines the acceptors.
     mark: Fingerprint,
+    /// An acceptor has replied with other routes.
+    has_met_other_routes: bool,
     /// All serving replicas have to promise, and some are partial.
     is_unanimous: bool,
     /// The non-serving holders whose versions a unanimous quorum still lacks.
@@ -205,6 +207,7 @@ impl Proposer {
         self.ballot = None;
         self.through = None;
         self.has_turned_away = false;
+        self.has_met_other_routes = false;
     }
 
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
@@ -368,6 +371,10 @@ impl Proposer {
         if !self.is_answered_by(from) {
             context.common.counters.late_replies += 1;
             return;
+        }
+        if mark != self.mark {
+            self.has_met_other_routes = true;
+            self.report_route_change(context);
         }
         if self.unread_holders.contains(&from) {
             self.unread_holders.retain(|holder| *holder != from || mark != self.mark);

@@ -6,9 +6,11 @@
 //! Invariant: no nodes keep waiting in a cycle: a forwarded round does not stay behind one that was forwarded in turn.
 
 use super::{Phase, Proposer};
+use crate::bugs;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::ForwardOutcome;
+use crate::paxos::lease::lease_us;
 
 /// The state of the first round of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub(crate) enum QueueHead {
     Held,
     /// It waits for another node to propose it.
     Forwarded,
+    /// It waits for the acceptors to agree on their routes.
+    AwaitsRoutes,
     Other,
 }
 
@@ -25,6 +29,7 @@ impl Proposer {
         match (self.phase, self.through) {
             (Phase::Held | Phase::Validating, _) => QueueHead::Held,
             (Phase::Asking, Some(_)) => QueueHead::Forwarded,
+            (Phase::Asking | Phase::Waiting, None) if self.has_met_other_routes => QueueHead::AwaitsRoutes,
             _ => QueueHead::Other,
         }
     }
@@ -43,6 +48,16 @@ impl Proposer {
             self.fail(context, Failure::NotCoordinating);
         } else if has_advanced || head == QueueHead::Held || context.common.drain.includes(self.partition) {
             self.progress_us = Some(context.now.steady_us);
+            self.report_progress(context);
+        } else if head == QueueHead::AwaitsRoutes {
+            self.report_route_change(context);
+        }
+    }
+
+    /// Keeps the sender waiting while new routes spread, because a second proposer would duel with this node once all have
+    /// them. It does so only for a lease: this node may be the one whose routes stay behind.
+    pub(super) fn report_route_change(&self, context: &mut EventContext<'_>) {
+        if context.now.steady_us < self.began_us + lease_us(context) && !bugs::SILENT_DURING_ROUTE_CHANGE.is_on() {
             self.report_progress(context);
         }
     }

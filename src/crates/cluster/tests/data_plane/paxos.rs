@@ -6,7 +6,9 @@ use annulus_object::Context;
 use annulus_object::value::or_map::OrMap;
 use annulus_object::value::{Collection, CollectionType};
 
-use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions, node, quiet_limits, values};
+use crate::data_plane::world::{
+    ClientReply, START_MS, World, WriteOptions, assert_holds_but_for, node, quiet_limits, values,
+};
 
 fn is_granted(world: &mut World) -> bool {
     let round = world.prepare(0, b"k");
@@ -19,6 +21,28 @@ fn is_granted_beside_other_rings(count: usize) -> bool {
     let mut world = World::new(3);
     world.nodes[1..=count].iter_mut().for_each(|node| node.ring.fingerprint += 1);
     is_granted(&mut world)
+}
+
+/// Whether node 3 leaves its round with the first acceptor, whose routes the other two get after some time.
+fn stays_with_first_acceptor(lag_ms: u64, is_queued: bool) -> bool {
+    let mut world = World::new(4);
+    for early in [0, 3] {
+        world.nodes[early].ring.fingerprint += 1;
+    }
+    if is_queued {
+        world.prepare(0, b"k");
+    }
+    world.prepare(3, b"k");
+    world.wait(lag_ms);
+    world.sent.iter().all(|packet| packet.from != 3 || packet.to == 0)
+}
+
+#[test]
+fn a_forwarded_round_gets_no_second_proposer_while_new_routes_spread() {
+    for is_queued in [false, true] {
+        assert_holds_but_for(&["silent-during-route-change"], || stays_with_first_acceptor(450, is_queued));
+        assert!(!stays_with_first_acceptor(900, is_queued), "the first acceptor's routes may be the old ones");
+    }
 }
 
 /// How many acceptors have a value after a Paxos round, of which only node 0 knew before.
