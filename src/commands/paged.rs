@@ -89,6 +89,12 @@ impl Pagination {
         }
     }
 
+    /// The longest redo log that fits into a record. The root also needs room for receipts, and for removals until the next
+    /// checkpoint.
+    pub(crate) fn stored_log_bytes_max(self) -> usize {
+        self.root_bytes_max - self.root_bytes_max / 32
+    }
+
     /// The tree for a packed collection that has outgrown one record. `new_id` gives its id, and the seed of its versions.
     pub(crate) fn paginate(self, change: &Change, new_id: impl FnOnce() -> (TreeId, u64)) -> Option<Box<OpenTree>> {
         let new = change.collection().filter(|new| !(self.merges && new.of_type().is_mergeable()))?;
@@ -99,8 +105,7 @@ impl Pagination {
         let element_bytes: usize = new.iter().map(|element| element.label.len() + element.value.len()).sum();
         let expiring = new.field_expiries().zip(new.iter()).filter(|(expiry_ms, _)| *expiry_ms != 0);
         let index_bytes: usize = expiring.map(|(_, field)| field.label.len() + size_of::<f64>()).sum();
-        // The root needs room for receipts, and for removals until the first checkpoint.
-        let log_bytes_max = self.root_bytes_max - self.root_bytes_max / 32;
+        let log_bytes_max = self.stored_log_bytes_max();
         if copies * element_bytes + index_bytes > log_bytes_max {
             return None;
         }
@@ -196,6 +201,8 @@ pub(crate) struct OpenTree {
     pub(crate) dumped: Option<(PageDump, Vec<u8>)>,
     /// Commands neither wait for a checkpoint nor reply in steps.
     pub(crate) never_waits: bool,
+    /// With `never_waits`: an edit still waits if the log is overfull, and would outgrow this size.
+    pub(crate) overfull_log_bytes_max: usize,
     /// A prefetched page was too large to keep, so no more are prefetched.
     pub(crate) has_large_pages: bool,
     /// The length of its root when that was last opened or encoded.
@@ -220,6 +227,7 @@ impl OpenTree {
             checked: None,
             dumped: None,
             never_waits: false,
+            overfull_log_bytes_max: usize::MAX,
             has_large_pages: false,
             root_bytes: 0,
             added_bytes: 0,
@@ -335,13 +343,20 @@ impl OpenTree {
         let log_bytes = self.tree.log_bytes();
         let is_full = log_bytes > self.paging.log_bytes_max()
             || log_bytes + growth > bytes_max && self.tree.is_checkpoint_due(self.paging.checkpoint_bytes());
-        if is_full && !self.never_waits {
+        if is_full && (!self.never_waits || self.would_outgrow_record(growth)) {
             self.obstacle.is_log_full = true;
             self.obstacle.needs_room = needs_room;
             return Err(Stop::NotLoaded);
         }
         self.added_bytes += growth;
         Ok(())
+    }
+
+    /// Whether the writers that have passed a full log have left no room for an edit.
+    fn would_outgrow_record(&self, growth: usize) -> bool {
+        let stored_bytes = self.root_bytes.min(self.tree.log_bytes());
+        stored_bytes > self.paging.log_bytes_max()
+            && stored_bytes + self.added_bytes + growth > self.overfull_log_bytes_max
     }
 
     /// The bytes that the uncommitted edits have added, also if they have removed them again.

@@ -6,6 +6,8 @@ use crate::shard::core::Core;
 
 /// The most checkpoints that one command asks for.
 const CHECKPOINTS_MAX: u8 = 3;
+/// The same if they succeed, and other writers take the room again.
+const OUTPACED_CHECKPOINTS_MAX: u8 = 32;
 /// The most runs of a long command that are discarded because its key has changed.
 const DISCARDED_RUNS_MAX: u8 = 3;
 
@@ -17,7 +19,9 @@ pub(super) struct Stops {
     /// The oldest patch of the redo log when it last asked. It runs once that is trimmed, also if other nodes have filled the
     /// log again.
     oldest_patch: Option<TreeVersion>,
-    /// It has waited for a checkpoint, and now runs however long the redo log is.
+    /// That patch was trimmed, and it had to ask again.
+    is_outpaced: bool,
+    /// It has waited for a checkpoint, and now passes a full redo log.
     has_waited: bool,
     discarded_runs: u8,
     /// The seed of its random elements, so that each run needs the same pages.
@@ -34,7 +38,7 @@ impl Stops {
         self.seed
     }
 
-    /// Whether the task runs however long the redo log is, and otherwise the patch whose trimming it waits for.
+    /// Whether the task passes a full redo log, and otherwise the patch whose trimming it waits for.
     #[inline]
     pub(super) fn log_wait(&self) -> (bool, Option<TreeVersion>) {
         (self.has_waited, self.oldest_patch)
@@ -48,7 +52,7 @@ impl Stops {
     }
 
     pub(super) fn may_request_checkpoint(&self) -> bool {
-        self.checkpoints < CHECKPOINTS_MAX
+        self.checkpoints < if self.is_outpaced { OUTPACED_CHECKPOINTS_MAX } else { CHECKPOINTS_MAX }
     }
 
     /// The same for a lock, which could also go on with a large intent.
@@ -58,6 +62,7 @@ impl Stops {
 
     pub(super) fn request_checkpoint(&mut self, oldest_patch: Option<TreeVersion>) {
         self.checkpoints += 1;
+        self.is_outpaced |= self.oldest_patch.is_some() && oldest_patch > self.oldest_patch;
         self.oldest_patch = oldest_patch;
     }
 

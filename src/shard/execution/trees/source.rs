@@ -34,7 +34,9 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     is_current: bool,
     /// See [`OpenTree::never_waits`].
     pub(in crate::shard::execution) never_waits: bool,
-    /// Nor do commands wait once the redo log has lost the patches of this version.
+    /// The commands have waited for a checkpoint. They now pass a full redo log, as long as the root fits into a record.
+    has_waited: bool,
+    /// That holds too once the redo log has lost the patches of this version.
     awaited_patch: Option<TreeVersion>,
     /// No client writes the root: the batch only shortens its redo log, or removes expired fields.
     pub(in crate::shard::execution) is_copy: bool,
@@ -57,6 +59,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             open: None,
             is_current: false,
             never_waits: false,
+            has_waited: false,
             awaited_patch: None,
             is_copy: false,
             generation: 0,
@@ -68,7 +71,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     /// Takes over how long a task has waited for a shorter redo log.
     #[inline]
     pub(in crate::shard::execution) fn follow(&mut self, stops: Stops) {
-        (self.never_waits, self.awaited_patch) = stops.log_wait();
+        (self.has_waited, self.awaited_patch) = stops.log_wait();
     }
 
     /// Uses the pages that were fetched for an earlier run.
@@ -264,6 +267,12 @@ impl<D: Disk> Source for TreeSource<'_, D> {
 
     #[inline]
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
+        let may_pass_full_log = self.has_waited || self.awaited_patch.is_some();
+        let overfull_log_bytes_max = if may_pass_full_log && !self.never_waits {
+            self.pagination().map_or(usize::MAX, Pagination::stored_log_bytes_max)
+        } else {
+            usize::MAX
+        };
         if !self.is_current {
             let key = self.key.key;
             let object = self.object;
@@ -280,11 +289,12 @@ impl<D: Disk> Source for TreeSource<'_, D> {
                 let delay_us = if is_large { IDLE_US } else { 4 * DRAIN_US };
                 self.trees.checkpoints.note_long_log(key, open.tree.root_id(), delay_us);
             }
-            self.never_waits |= self.awaited_patch.is_some() && open.tree.oldest_patch() > self.awaited_patch;
+            self.has_waited |= self.awaited_patch.is_some() && open.tree.oldest_patch() > self.awaited_patch;
             self.is_current = true;
         }
         let open = self.open.as_mut().expect("a current tree is open");
-        open.never_waits = self.never_waits;
+        open.never_waits = self.never_waits || self.has_waited;
+        open.overfull_log_bytes_max = overfull_log_bytes_max;
         Ok(Some(Content::Tree(&open.tree)))
     }
 

@@ -70,13 +70,16 @@ fn only_the_first_of_the_writers_checkpoints() -> Outcome {
     Ok(())
 }
 
+/// One such write through each node would together exceed a record.
 #[test]
 #[ignore = "slow"]
 fn a_write_succeeds_although_other_nodes_fill_the_log_after_each_checkpoint() -> Outcome {
-    let mut world = founded(5)?;
-    let clients: Vec<Client> = (0..5).map(|node| world.client(node, 0)).collect();
-    world.repeat(&clients, &push(2, 5000), 100)?;
-    assert_eq!(world.script(0, "LLEN k")?, ":200");
+    for element_bytes in [5000, 5500, 5600, 6800, 6900] {
+        let mut world = founded(5)?;
+        let clients: Vec<Client> = (0..5).map(|node| world.client(node, 0)).collect();
+        world.repeat(&clients, &push(2, element_bytes), 100)?;
+        assert_eq!(world.script(0, "LLEN k")?, ":200");
+    }
     Ok(())
 }
 
