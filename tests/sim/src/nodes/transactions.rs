@@ -196,7 +196,17 @@ impl World {
         }
         // The final reads resolve intents too, and would hide a sweeper that does not.
         self.wait_for_cleanup(&self.serving_nodes())?;
+        self.lift_lease_limit();
         self.read_everywhere()
+    }
+
+    /// A final read takes all keys at once, which a core with few leases must refuse.
+    fn lift_lease_limit(&mut self) {
+        if self.long_commands.leases_max.take().is_some() {
+            let processes = self.machines.iter_mut().filter_map(|machine| machine.process.as_mut());
+            let shards = processes.flat_map(|process| &mut process.cores).filter_map(|core| core.shard.as_mut());
+            shards.for_each(|shard| shard.limit_leases(usize::MAX));
+        }
     }
 
     /// Kills a busy node. A transaction on all keys must then succeed in time.
