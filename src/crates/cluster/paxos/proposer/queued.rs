@@ -56,8 +56,10 @@ impl Proposer {
 
     /// Keeps the sender waiting while new routes spread, because a second proposer would duel with this node once all have
     /// them. It does so only for a lease: this node may be the one whose routes stay behind.
-    pub(super) fn report_route_change(&self, context: &mut EventContext<'_>) {
+    pub(super) fn report_route_change(&mut self, context: &mut EventContext<'_>) {
         if context.now.steady_us < self.began_us + lease_us(context) && !bugs::SILENT_DURING_ROUTE_CHANGE.is_on() {
+            // A short deadline then ends the round with `Busy`, and its retry has the time to turn away.
+            self.progress_us = Some(context.now.steady_us);
             self.report_progress(context);
         }
     }
