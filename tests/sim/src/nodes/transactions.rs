@@ -188,6 +188,7 @@ impl World {
         if is_local_and_calm && matches!(mode, TransactionMode::Contention | TransactionMode::FirstJoin) {
             self.check_transaction_history(true)?;
         }
+        self.lift_lease_limit();
         match mode {
             TransactionMode::Contention if !self.shape.is_standalone() => self.check_takeover(random)?,
             TransactionMode::Carts => self.check_cart_histories()?,
@@ -196,7 +197,6 @@ impl World {
         }
         // The final reads resolve intents too, and would hide a sweeper that does not.
         self.wait_for_cleanup(&self.serving_nodes())?;
-        self.lift_lease_limit();
         self.read_everywhere()
     }
 
