@@ -31,11 +31,11 @@ impl LongCommands {
         self.arguments_max = self.random.one_in(6).then(|| *self.random.pick(&[1, 3, 6]));
     }
 
-    /// Lets some runs treat transactions of a few keys as large ones.
-    pub(super) fn maybe_enlarge_transactions(&mut self, seed: u64) {
+    /// Lets some runs treat transactions of a few keys as large ones, and gives some no more leases than they need.
+    pub(super) fn maybe_enlarge_transactions(&mut self, seed: u64, leases_needed: usize) {
         let mut random = Random::new(seed, Consumer::Turns, 107);
         self.small_transactions = random.one_in(5).then(|| (*random.pick(&[0, 0, 1, 2]), *random.pick(&[0, 4])));
-        self.leases_max = random.one_in(20).then_some(8);
+        self.leases_max = random.one_in(20).then_some(leases_needed);
     }
 
     /// A few outlast the lease of their Paxos round.

@@ -55,13 +55,22 @@ impl TransactionMode {
     }
 
     pub(super) fn workload(self, seed: u64) -> TransactionWorkload {
+        TransactionWorkload::new(seed, &self.options(seed))
+    }
+
+    /// The fewest leases with which a core serves each of its transactions. The bank's audit has up to 16 keys.
+    fn leases_needed(self, seed: u64) -> usize {
+        if self.options(seed).has_bank { 20 } else { 8 }
+    }
+
+    fn options(self, seed: u64) -> TransactionOptions {
         let mut random = Random::new(seed, Consumer::Workload, STREAM);
         let mut options = TransactionOptions::default();
         options.prefix = format!("{KEY_PREFIX}:");
         options.has_bank = self == Self::Flush || random.one_in(3);
         options.has_registers = random.one_in(3);
         options.has_appends = !(options.has_bank || options.has_registers) || random.one_in(2);
-        TransactionWorkload::new(seed, &options)
+        options
     }
 }
 
@@ -119,7 +128,8 @@ impl World {
         }
         if !world.shape.kinds.is_empty() {
             world.long_commands.maybe_enable();
-            world.long_commands.maybe_enlarge_transactions(seed);
+            let mode = world.shape.transactions.expect("the run has transactions");
+            world.long_commands.maybe_enlarge_transactions(seed, mode.leases_needed(seed));
         }
         world
     }
