@@ -98,7 +98,10 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
     };
     let stores = row.several_keys().is_some_and(|several| several.layout == KeyLayout::StoreOption);
     let keywords: &[&str] = if stores && row.group == table::Group::Geo { &["STORE", "STOREDIST"] } else { &[] };
-    write::set_header(out, protocol, usize::from(row.keys.is_some()) + usize::from(counted.is_some()) + keywords.len());
+    // No specification describes the options of SORT and MIGRATE. An unknown one sends the client to COMMAND GETKEYS.
+    let has_unknown = row.has(flag::MOVABLEKEYS) && counted.is_none() && keywords.is_empty();
+    let others = usize::from(row.keys.is_some()) + usize::from(counted.is_some()) + usize::from(has_unknown);
+    write::set_header(out, protocol, keywords.len() + others);
     let mut write_one = |access: u32, index: i64, kind: &str, fields: &[(&str, i64)]| {
         write::map_header(out, protocol, 3);
         bulk(out, "flags");
@@ -121,6 +124,19 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
     for keyword in keywords {
         let start = usize::from(row.arity.unsigned_abs());
         keyword_specification(out, protocol, access::OW | access::UPDATE, (keyword, start), (0, 0));
+    }
+    if has_unknown {
+        unknown_specification(out, protocol, if stores { access::OW | access::UPDATE } else { row.access });
+    }
+}
+
+fn unknown_specification(out: &mut Vec<u8>, protocol: Protocol, flags: u32) {
+    write::map_header(out, protocol, 3);
+    bulk(out, "flags");
+    statuses(out, protocol, table::names(flags, access::NAMES));
+    for step in ["begin_search", "find_keys"] {
+        bulk(out, step);
+        specification(out, protocol, "unknown", &[]);
     }
 }
 

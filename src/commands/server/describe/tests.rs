@@ -127,6 +127,14 @@ fn keys_of_commands() {
 }
 
 #[test]
+fn keys_behind_options_have_an_unknown_specification() {
+    let has_unknown =
+        |name: &str| ask(Resp3, &format!("COMMAND INFO {name}")).contains(r#"{"type" "unknown" "spec" {}}"#);
+    assert_eq!(["sort", "sort_ro", "migrate"].map(has_unknown), [true; 3]);
+    assert_eq!(["get", "eval", "xread", "georadius", "zunionstore"].map(has_unknown), [false; 5]);
+}
+
+#[test]
 fn keys_of_migrate_follow_its_options() {
     // Two spaces enclose an empty argument.
     let keys = |rest: &str| ask(Resp2, &format!("COMMAND GETKEYS MIGRATE host 6379 {rest}"));
