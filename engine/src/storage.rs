@@ -307,6 +307,7 @@ impl<D: Disk> Engine<D> {
         assert!(self.partitions.owned().contains(&partition), "hints are dropped one by one");
         assert!(!self.is_arriving(partition), "a partition is not dropped while it is being received");
         self.views.lose_partition(partition);
+        self.redo.forget_partition(partition);
         self.drop_entries(partition, |_| true);
         self.gc.set_horizon(partition, Clock::ZERO);
         if !self.is_memory() {

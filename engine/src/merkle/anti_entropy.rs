@@ -43,7 +43,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether a partition has an acknowledged version up to a clock that is not on the disk yet, and so in no tree.
-    /// Only interval durability acknowledges such versions.
+    /// Interval durability and redo records acknowledge such versions.
     pub fn has_unwritten(&self, partition: u16, up_to: Clock) -> bool {
         let is_unwritten = |(hash, write): (u128, &PendingWrite)| {
             write.partition == partition && write.view().oldest_clock() <= up_to && {
@@ -55,7 +55,8 @@ impl<D: Disk> Engine<D> {
             }
         };
         let has_acknowledged = matches!(self.config.durability, Durability::Interval { .. })
-            || self.pending.acknowledged_early.into_iter().flatten().any(|commit| self.wal.is_open(commit));
+            || self.pending.acknowledged_early.into_iter().flatten().any(|commit| self.wal.is_open(commit))
+            || self.redo.unstored_bytes > 0;
         has_acknowledged && self.pending.iter().any(is_unwritten)
     }
 

@@ -177,7 +177,7 @@ impl<D: Disk> Engine<D> {
 
     /// Fails the queued frames of both log instances.
     pub(crate) fn fail_all_waiting(&mut self) {
-        self.wal.atomic = AtomicFrames::default();
+        self.redo.is_in_doubt |= std::mem::take(&mut self.wal.atomic).is_in_doubt;
         for instance in 0..self.wal.instances.len() {
             while let Some(waiting) = self.wal.instances[instance].pop_waiting() {
                 self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);

@@ -118,6 +118,8 @@ pub(crate) struct RedoState {
     /// Why the last cleanup could not write.
     refusal: Option<Refusal>,
     recovered: Option<Redo>,
+    /// The next recovery may find a redo record with keys of this core, or an atomic frame that has failed.
+    pub(super) is_in_doubt: bool,
 }
 
 impl RedoState {
@@ -141,6 +143,17 @@ impl RedoState {
         let mut needed =
             self.undeleted.iter().filter(|redo| !redo.is_obsolete() && !mutated(Mutation::FlushDropsNeededRedo));
         needed.find_map(|redo| redo.cleanup.refusal.get().cloned()).map_or(Ok(()), Err)
+    }
+
+    /// Counts the applied records of a partition as stored, because other nodes have taken it over.
+    pub(crate) fn forget_partition(&mut self, partition: u16) {
+        for applied in &mut self.applied {
+            let is_dropped = |bytes: &mut Rc<[u8]>| RecordRef::checked_before(bytes).partition() == partition;
+            for bytes in applied.unstored.extract_if(.., is_dropped) {
+                self.unstored_bytes -= bytes.len();
+                applied.cleanup.unstored.fetch_sub(1, Ordering::Release);
+            }
+        }
     }
 
     /// The refusal of the last cleanup, unless it was only backpressure.
@@ -268,6 +281,23 @@ impl<D: Disk> Engine<D> {
     #[inline]
     pub fn has_redo(&self) -> bool {
         !self.redo.applied.is_empty() || !self.redo.undeleted.is_empty()
+    }
+
+    /// Makes this core read-only, because it owns keys of a redo record that the next recovery may find.
+    pub fn await_redo_in_doubt(&mut self) {
+        self.redo.is_in_doubt = true;
+        self.refuse_writes();
+    }
+
+    /// Whether a copy of a partition could lack a part of a transaction. The partition may have the chunks of a redo record, one of
+    /// its writes that is in no Merkle tree yet, or a key of a commit in doubt. On a read-only core that lasts until the restart.
+    pub fn has_unsettled_transaction(&self, partition: u16) -> bool {
+        let mut chunks = self.redo.undeleted.iter().flat_map(|redo| &redo.slots);
+        let applied = self.redo.applied.iter().flat_map(|applied| &applied.unstored);
+        let mut records = applied.map(|bytes| RecordRef::checked_before(bytes));
+        self.redo.is_in_doubt
+            || chunks.any(|slot| slot.partition == partition)
+            || records.any(|record| record.partition() == partition && !self.has_stored(&record))
     }
 
     /// Whether this core has applied records to store or obsolete redo records to delete, and its disk lets it.

@@ -81,6 +81,8 @@ pub(crate) const UNCERTAIN_PROPOSAL_REPEATED: Bug = Bug::new("uncertain-proposal
 pub(crate) const PREPARE_MISSES_OWN_ACCEPT: Bug = Bug::new("prepare-misses-own-accept");
 /// An acceptor is silent while it waits for the others to get its routes, so a forwarded round gets a second proposer.
 pub(crate) const SILENT_DURING_ROUTE_CHANGE: Bug = Bug::new("silent-during-route-change");
+/// A new replica counts as complete without the writes that its source has only in a redo record.
+pub(crate) const CATCH_UP_MISSES_REDO: Bug = Bug::new("catch-up-misses-redo");
 /// A thrifty round asks its first acceptor again, if that has withheld its promise.
 pub(crate) const PREPARE_ASKS_TWICE: Bug = Bug::new("prepare-asks-twice");
 /// A read fetches an object from one replica only, although that has purged it meanwhile.
@@ -128,6 +130,7 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     UNCERTAIN_PROPOSAL_REPEATED,
     PREPARE_MISSES_OWN_ACCEPT,
     SILENT_DURING_ROUTE_CHANGE,
+    CATCH_UP_MISSES_REDO,
     PREPARE_ASKS_TWICE,
     FETCH_NOT_REPEATED,
     RETRIED_READ_KEEPS_ID,

@@ -145,6 +145,10 @@ impl<D: Disk> Store for ReplicaStore<D> {
         self.engine.has_unwritten(partition, up_to)
     }
 
+    fn has_unsettled_transaction(&self, partition: PartitionId) -> bool {
+        self.engine.has_unsettled_transaction(partition)
+    }
+
     fn is_arriving(&self, partition: PartitionId) -> bool {
         self.waiting.has_any_of(partition) || self.engine.is_arriving(partition)
     }

@@ -139,6 +139,12 @@ pub trait Store {
     /// (rule F9).
     fn has_unwritten(&self, partition: PartitionId, up_to: Clock) -> bool;
 
+    /// Whether a catch-up of a partition could miss a part of a transaction that this node has run as a standalone one (rule
+    /// TX13).
+    fn has_unsettled_transaction(&self, _partition: PartitionId) -> bool {
+        false
+    }
+
     /// The first partition at or behind `from` with damaged records or files. Trees and versions still show a damaged
     /// record.
     fn damaged_partition_from(&self, from: PartitionId) -> Option<PartitionId>;

@@ -16,6 +16,7 @@ use super::catch_up::NO_CUT;
 use super::{CUT_LAG, cut_in_use, end_of, epoch_of, has_unwritten};
 use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, PartitionId};
+use crate::bugs;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, Header, KeyList, Message, NodeList, SumList, write_key,
@@ -169,7 +170,11 @@ pub(super) fn refusal(
         return Some(ExchangeRefusal::Ring);
     }
     match *request {
-        ExchangeMessage::RootRead { cut: NO_CUT, .. } => None,
+        ExchangeMessage::RootRead { cut: NO_CUT, .. } => {
+            let is_incomplete =
+                context.store.has_unsettled_transaction(partition) && !bugs::CATCH_UP_MISSES_REDO.is_on();
+            is_incomplete.then_some(ExchangeRefusal::Records)
+        }
         ExchangeMessage::RootRead { cut, floor, .. } => {
             let is_behind = epoch_of(context.now, &context.common.limits) <= cut;
             let is_higher = floor < context.store.floor(partition) && context.routes.supports(Feature::PurgeTimes);

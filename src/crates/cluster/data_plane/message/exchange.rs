@@ -166,7 +166,8 @@ pub enum ExchangeRefusal {
     Behind,
     /// Its tree has fewer leaves by now.
     Leaves,
-    /// It sends no records: the requester has most keys, the disk read failed, or too many nodes ask. Since version 2.
+    /// It sends no records: the requester has most keys, the disk read failed, or too many nodes ask. Or a catch-up could
+    /// miss a part of a transaction. Since version 2.
     Records,
     /// Its GC horizon is higher. It starts the exchange itself, so that the requester adopts that horizon. Since
     /// version 3.

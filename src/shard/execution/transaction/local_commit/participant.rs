@@ -277,7 +277,7 @@ impl<D: Disk> Execution<D> {
             Ok(None) => has_failed = part.write_to_memory(self.engine_mut(), core.now.unix_ms).is_err(),
             Err(Failure::InDoubt) => {
                 // A recovery may yet apply the redo record, and a later write would replace a part of it.
-                self.engine_mut().refuse_writes();
+                self.engine_mut().await_redo_in_doubt();
                 self.take_ended(core, answers);
             }
             Err(Failure::Transient | Failure::Refused(_)) => {}

@@ -482,3 +482,50 @@ fn transactions_go_on_across_a_first_join() {
     node.world.mend().unwrap();
     node.assert_each_job_once();
 }
+
+/// Lets a standalone node grow to so many nodes while core 1 is read-only, and then restarts it. Returns the length of a value
+/// that only a redo record had, after two more bytes.
+fn length_after_joins(machines: usize) -> String {
+    let mut node = Standalone::start(Shape { machines, ..durable() });
+    assert_eq!(node.ask("MULTI; SET a@0 new; SET b@1 new; EXEC"), "*2 +OK +OK");
+    let append = format!("APPEND b{} er", node.tags[1]);
+    let world = &mut node.world;
+    let cores = &mut world.machines[0].process.as_mut().unwrap().cores;
+    cores[1].shard.as_mut().unwrap().engine().refuse_writes();
+    (1..machines).for_each(|other| world.start(other));
+    world.run_for(SECOND);
+    (1..machines).for_each(|other| world.ask_to_join(other));
+    world.run_for(5 * SECOND);
+    let early = world.try_script(1, &append).unwrap();
+    world.heal().unwrap();
+    if early.starts_with('-') { world.script(1, &append).unwrap() } else { early }
+}
+
+#[test]
+#[ignore = "slow"]
+fn joins_wait_for_the_redo_record_of_a_read_only_core() {
+    assert_eq!([3, 6].map(length_after_joins), [":5"; 2]);
+    let _on = annulus::deliberate_bug("catch-up-misses-redo").unwrap().switch_on();
+    assert_eq!(length_after_joins(3), ":2");
+}
+
+/// The commit is a redo record in one case, and an atomic frame in the other. Its second write fails too.
+#[test]
+#[ignore = "slow"]
+fn a_commit_in_doubt_keeps_its_partitions_from_being_copied() {
+    for other in ["b@0", "b@1"] {
+        let mut node = Standalone::start(Shape { machines: 3, ..durable() });
+        node.block_log(0);
+        let client = node.begin(&format!("MULTI; SET a@0 new; SET {other} new; EXEC"));
+        while node.world.count(Metric::ReadOnly) == 0 {
+            node.fail_stuck_write();
+            node.world.machines[0].stuck_log = Some(0);
+            node.world.run_for(CLEANUP);
+        }
+        node.world.machines[0].stuck_log = None;
+        assert!(node.world.receive(client, 4)[3].starts_with("-INDOUBT"));
+        let other = other.replace("@0", &node.tags[0]).replace("@1", &node.tags[1]);
+        let partition = node.world.partition_of(&other);
+        assert!(node.world.engine_of(0, partition).has_unsettled_transaction(partition), "{other}");
+    }
+}
