@@ -198,7 +198,7 @@ impl World {
     }
 
     /// An engine whose log writes have failed too often takes no writes until an operator restarts its node.
-    fn restart_read_only_nodes(&mut self) -> Result<(), Violation> {
+    pub(super) fn restart_read_only_nodes(&mut self) -> Result<(), Violation> {
         let read_only = |world: &Self| -> Vec<usize> {
             let is_read_only = |node: &usize| {
                 world.machines[*node].serving().is_some_and(|node| node.metrics.sum(Metric::ReadOnly) > 0)

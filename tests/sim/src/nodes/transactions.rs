@@ -186,7 +186,11 @@ impl World {
 
     fn end_transactions(&mut self, mode: TransactionMode, random: &mut Random) -> Result<(), Violation> {
         match mode {
-            TransactionMode::FirstJoin => self.wait_for_first_join()?,
+            TransactionMode::FirstJoin => {
+                self.wait_for_first_join()?;
+                // A read-only founder may keep partitions until its restart, and each command on those waits 15 s (rule TX13).
+                self.restart_read_only_nodes()?;
+            }
             TransactionMode::FullNodes => {
                 self.make_room();
                 self.run_until(self.now + REPORTED)?;
@@ -253,10 +257,18 @@ impl World {
     /// Names one. It is known from the wire, because the sweeper's own list may lack it.
     pub(super) fn leftover(&mut self, node: usize) -> Option<String> {
         let provisional = self.wiretap.provisional.take().expect("the run follows intents");
-        let found = provisional.iter().find_map(|((partition, key), dots)| {
+        let found = provisional.iter().find_map(|(name @ (partition, key), dots)| {
             let engine = self.engine_of(node, *partition);
-            let stored = engine.versions(&engine.key(key, *partition)).siblings;
+            let stored_key = engine.key(key, *partition);
+            let stored = engine.versions(&stored_key).siblings;
             let dot = stored.iter().map(|version| version.dot).find(|dot| dots.contains(dot))?;
+            // Only the store can tell which of two values with one dot it has.
+            let mut pinned = std::iter::successors(engine.next_pinned(None), |key| engine.next_pinned(Some(*key)));
+            let is_unpinned =
+                engine.open_commit(&stored_key).is_none() && !pinned.any(|key| key.partition() == *partition);
+            if is_unpinned && self.wiretap.ordinary.get(name).is_some_and(|dots| dots.contains(&dot)) {
+                return None;
+            }
             Some(shorten(&format!("n{node} keeps an intent or a commit entry: {} {dot:?}", key.escape_ascii())))
         });
         self.wiretap.provisional = Some(provisional);

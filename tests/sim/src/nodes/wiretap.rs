@@ -31,6 +31,9 @@ pub(super) struct Wiretap {
     pub anchored: Option<BTreeSet<TreeId>>,
     /// The versions sent so far that are intents or have commit entries, by partition and key, in a run that follows them.
     pub provisional: Option<VersionsByKey>,
+    /// The other versions of such a run. A conditional accept that all have refused leaves its dot to another proposer, so a dot
+    /// can be in both tables.
+    pub ordinary: VersionsByKey,
     #[cfg(test)]
     pub interceptor: super::tests::interception::Interceptor,
     /// The rest is for the story only.
@@ -131,9 +134,9 @@ impl World {
                     return;
                 };
                 for sibling in ObjectView::checked_before(object).siblings() {
-                    if sibling.value.is_some_and(is_provisional) {
-                        provisional.entry((header.partition, key.to_vec())).or_default().insert(sibling.dot);
-                    }
+                    let is_ordinary = !sibling.value.is_some_and(is_provisional);
+                    let versions = if is_ordinary { &mut self.wiretap.ordinary } else { &mut *provisional };
+                    versions.entry((header.partition, key.to_vec())).or_default().insert(sibling.dot);
                 }
             });
         }
