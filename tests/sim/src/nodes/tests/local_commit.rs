@@ -496,7 +496,9 @@ fn length_after_joins(machines: usize) -> String {
     world.run_for(SECOND);
     (1..machines).for_each(|other| world.ask_to_join(other));
     world.run_for(5 * SECOND);
+    world.isolate(0);
     let early = world.try_script(1, &append).unwrap();
+    world.reconnect();
     world.heal().unwrap();
     if early.starts_with('-') { world.script(1, &append).unwrap() } else { early }
 }
