@@ -21,7 +21,7 @@ use support::process::Process;
 use support::resp::{Client, encode};
 
 const STORED: &str = "benches/instructions.json";
-const ON_RECEIVED: &str = "annulus::shard::Shard<D>::on_received";
+const ON_RECEIVED: &str = "<annulus::shard::Shard<annulus::env::disk::RingDisk>>::on_received";
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
 const FRAME_PASSES: usize = 5;
@@ -42,11 +42,13 @@ const EVAL_THREE_KEYS: Case = (
 );
 
 /// The work of a durable node for a request.
-const DURABLE_WORK: &[&str] = &[ON_RECEIVED, "annulus::shard::Shard<D>::on_disk", "annulus::shard::Shard<D>::end_turn"];
-const TICKS: &[&str] = &[
-    "annulus::shard::housekeeping::<impl annulus::shard::Shard<D>>::maybe_tick",
-    "annulus_cluster::shard::Parts::on_tick",
+const DURABLE_WORK: &[&str] = &[
+    ON_RECEIVED,
+    "<annulus::shard::Shard<annulus::env::disk::RingDisk>>::on_disk",
+    "<annulus::shard::Shard<annulus::env::disk::RingDisk>>::end_turn",
 ];
+const TICKS: &[&str] =
+    &["<annulus::shard::Shard<annulus::env::disk::RingDisk>>::maybe_tick", "<annulus_cluster::shard::Parts>::on_tick"];
 
 /// Nodes, and what is counted in them.
 struct Group {
