@@ -29,6 +29,7 @@ from unittest import mock
 
 import pytest
 from checks import check, finish
+from redis.client import PubSub
 
 
 @dataclass(frozen=True)
@@ -100,6 +101,19 @@ class RedisPySetup:
         sys.modules["tests.entraid_utils"] = mock.Mock()
         # The suite traces every allocation, which only costs time here.
         mock.patch("tracemalloc.start").start()
+
+
+class RqSetup:
+    """A plugin of pytest that shortens a race in RQ, which occurs with Redis too. No test is changed."""
+
+    def pytest_sessionstart(self) -> None:
+        # A worker's listening thread may miss its stop, and then sleeps for a minute. The keys of the test expire meanwhile.
+        run_in_thread = PubSub.run_in_thread
+
+        def with_short_sleep(pubsub: PubSub, sleep_time: float = 0, **options: Any) -> Any:
+            return run_in_thread(pubsub, min(sleep_time, 1), **options)
+
+        mock.patch.object(PubSub, "run_in_thread", with_short_sleep).start()
 
 
 class Judge:
@@ -196,7 +210,7 @@ def main(name: str, more_arguments: list[str]) -> None:
     judge = Judge(read_list(LISTS / f"{name}.txt"))
     options = ["--quiet", "--tb=short", "--capture=fd", "--disable-warnings", "--timeout=120", "--reruns=2"]
     options += ["-o", "asyncio_default_fixture_loop_scope=function"]
-    plugins = [judge, RedisPySetup()] if name == "redis-py" else [judge]
+    plugins = [judge, *{"redis-py": [RedisPySetup()], "rq": [RqSetup()]}.get(name, [])]
     status = pytest.main([*suite.arguments, *options, *more_arguments], plugins=plugins)
     # A failed test can leave its workers behind, and Python would wait for them.
     for child in multiprocessing.active_children():
