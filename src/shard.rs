@@ -38,6 +38,8 @@ mod memory;
 mod mesh_input;
 mod notifications;
 mod overload;
+#[cfg(feature = "testing")]
+mod peaks;
 mod peer_input;
 mod prefetch;
 mod rdb_downloads;

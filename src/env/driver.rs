@@ -176,6 +176,8 @@ impl Driver {
             self.start_disk()?;
             self.carry_out();
             self.time_turn();
+            #[cfg(feature = "testing")]
+            self.shard.note_peaks();
             match self.shard.progress() {
                 Progress::Serve if self.node.phase() != Phase::Draining => {}
                 Progress::Serve | Progress::Drain => self.drain(),

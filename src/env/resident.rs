@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 use mimalloc::MiMalloc;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
+#[cfg(feature = "testing")]
+use crate::node::telemetry::heap;
+
 /// The time between two checks.
 const PERIOD: Duration = Duration::from_millis(4);
 /// Huge pages begin at so many resident bytes for each core.
@@ -24,29 +27,36 @@ const SLACK_SHARE: u64 = 64;
 /// An allocation of this size causes a check, because one event-loop iteration can make many.
 const LARGE_BYTES: usize = 2 << 20;
 
-/// The server's allocator: mimalloc, which gives each core a heap of its own.
+/// The server's allocator: mimalloc, which gives each core a heap of its own. With the feature `testing` it also counts.
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: each method passes its arguments and its caller's guarantees on to mimalloc. `make_room` does not allocate.
+// SAFETY: each method passes its arguments and its caller's guarantees on to mimalloc. Neither `make_room` nor the
+// counters allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.size() >= LARGE_BYTES {
             make_room(layout.size());
         }
+        #[cfg(feature = "testing")]
+        heap::count_allocation(layout.size());
         // SAFETY: see above.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        #[cfg(feature = "testing")]
+        heap::count_allocation(layout.size());
         // SAFETY: see above.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        #[cfg(feature = "testing")]
+        heap::count_release(layout.size());
         // SAFETY: see above.
         unsafe { MiMalloc.dealloc(pointer, layout) }
     }
@@ -55,6 +65,11 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         if bytes >= LARGE_BYTES {
             make_room(bytes);
+        }
+        #[cfg(feature = "testing")]
+        {
+            heap::count_release(layout.size());
+            heap::count_allocation(bytes);
         }
         // SAFETY: see above.
         unsafe { MiMalloc.realloc(pointer, layout, bytes) }

@@ -38,6 +38,10 @@ impl<D: Disk> Shard<D> {
         if command == Command::ClientUnblock {
             return self.run_unblock(request, to);
         }
+        #[cfg(feature = "testing")]
+        if command == Command::ConfigResetStat {
+            self.reset_peaks();
+        }
         let Self { core, clients, execution, links, .. } = self;
         let is_flush = matches!(command, Command::FlushAll | Command::FlushDb);
         if is_flush && !execution.are_local_commits_drained(core) {

@@ -94,6 +94,10 @@ impl InfoSource<'_> {
             write!(lines.text, "# {}\r\n", section.title).expect("writing to a string");
             (section.write)(&mut lines, self);
         }
+        #[cfg(feature = "testing")]
+        if names == [b"peaks"] {
+            peaks(&mut lines);
+        }
         lines.text
     }
 }
@@ -380,6 +384,15 @@ fn annulus(lines: &mut Lines, context: &InfoSource<'_>) {
     lines.add("core_collection_visited_pages", annulus_object::value::work::visited_pages());
     lines.add("backup_failing", metrics.sum(Metric::BackupFailing));
     lines.add("optimised_build", u8::from(IS_OPTIMISED));
+}
+
+/// A section of builds for tests. It has to be asked for alone, so that other replies equal those of a release.
+#[cfg(feature = "testing")]
+fn peaks(lines: &mut Lines) {
+    lines.text.push_str("# Peaks\r\n");
+    for (name, value) in crate::node::telemetry::peaks::fields() {
+        lines.add(name, value);
+    }
 }
 
 /// As Redis shows sizes: `1.50M`.

@@ -205,6 +205,12 @@ impl MemoryBudget {
         self.reserved.total()
     }
 
+    /// All memory that the node has counted or reserved.
+    #[cfg(feature = "testing")]
+    pub(crate) fn accounted_bytes(&self) -> usize {
+        self.stored.total() + self.unread.total() + self.reserved.total()
+    }
+
     pub(crate) fn has_waiters(&self) -> bool {
         self.has_waiters.load(Relaxed)
     }
@@ -346,6 +352,8 @@ impl Reservation {
         let is_large = !self.budget.is_small(bytes);
         self.budget.large.update(&mut self.is_large.into(), is_large.into());
         self.is_large = is_large;
+        #[cfg(feature = "testing")]
+        crate::node::telemetry::peaks::note_accounted(self.budget.accounted_bytes());
     }
 }
 
