@@ -20,6 +20,12 @@ pub(crate) const LOST_CHANGES_COUNT: Bug = Bug::new("lost-changes-count");
 /// The log frames after a cut are written before a snapshot of that cut has fixed its contents.
 pub(crate) const SNAPSHOT_PASSES_CUT: Bug = Bug::new("snapshot-passes-cut");
 
+/// Other nodes copy a partition although the next recovery may add the writes of a commit in doubt to it.
+pub(crate) const DOUBTFUL_COMMIT_COPIED: Bug = Bug::new("doubtful-commit-copied");
+
+/// A partition is handed off with the chunks of a redo record that another core still needs.
+pub(crate) const REDO_CHUNKS_HANDED_OFF: Bug = Bug::new("redo-chunks-handed-off");
+
 /// The deliberate bugs of this crate that are no variants of `Mutation`.
 pub const DELIBERATE_BUGS: &[Bug] = &[
     VIEW_SAVES_NOTHING,
@@ -28,4 +34,6 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     GC_PASSES_VIEW,
     LOST_CHANGES_COUNT,
     SNAPSHOT_PASSES_CUT,
+    DOUBTFUL_COMMIT_COPIED,
+    REDO_CHUNKS_HANDED_OFF,
 ];

@@ -61,6 +61,10 @@ impl AtomicFrames {
         instance == usize::from(SMALL) && !self.open.is_empty() && !mutated(Mutation::AtomicFrameSkipped)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     pub(crate) fn on_durable(&mut self, commit: Commit) {
         if commit.instance == SMALL {
             self.is_in_doubt = false;
@@ -177,7 +181,15 @@ impl<D: Disk> Engine<D> {
 
     /// Fails the queued frames of both log instances.
     pub(crate) fn fail_all_waiting(&mut self) {
-        self.redo.is_in_doubt |= std::mem::take(&mut self.wal.atomic).is_in_doubt;
+        let frames = std::mem::take(&mut self.wal.atomic);
+        // A write that is under way will not be repeated either, and may reach the disk although it fails.
+        let in_flight = self.wal.instances[usize::from(SMALL)].in_flight.as_ref();
+        let is_in_flight =
+            in_flight.zip(frames.open.front()).is_some_and(|(write, first)| write.ordinal == first.ordinal);
+        if frames.is_in_doubt || is_in_flight {
+            assert!(self.failures.read_only, "no write follows an atomic frame in doubt");
+            self.redo.is_in_doubt = true;
+        }
         for instance in 0..self.wal.instances.len() {
             while let Some(waiting) = self.wal.instances[instance].pop_waiting() {
                 self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);

@@ -21,6 +21,7 @@ use annulus_object::{Clock, Write};
 use super::atomic::{WriteBatch, key_of};
 use super::fullness::SpaceCheck;
 use crate::Refusal;
+use crate::bugs;
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::{RecordRef, records_of};
@@ -118,7 +119,8 @@ pub(crate) struct RedoState {
     /// Why the last cleanup could not write.
     refusal: Option<Refusal>,
     recovered: Option<Redo>,
-    /// The next recovery may find a redo record with keys of this core, or an atomic frame that has failed.
+    /// The next recovery may find a redo record with keys of this core, or an atomic frame that has failed. The core is
+    /// read-only then.
     pub(super) is_in_doubt: bool,
 }
 
@@ -291,13 +293,21 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a copy of a partition could lack a part of a transaction. The partition may have the chunks of a redo record, one of
     /// its writes that is in no Merkle tree yet, or a key of a commit in doubt. On a read-only core that lasts until the restart.
+    ///
+    /// With `interval` durability an atomic frame can still be on its way to the disk after the first join, so that counts too.
     pub fn has_unsettled_transaction(&self, partition: u16) -> bool {
         let mut chunks = self.redo.undeleted.iter().flat_map(|redo| &redo.slots);
         let applied = self.redo.applied.iter().flat_map(|applied| &applied.unstored);
         let mut records = applied.map(|bytes| RecordRef::checked_before(bytes));
-        self.redo.is_in_doubt
-            || chunks.any(|slot| slot.partition == partition)
+        self.redo.is_in_doubt && !bugs::DOUBTFUL_COMMIT_COPIED.is_on()
+            || !self.wal.atomic.is_empty()
+            || chunks.any(|slot| slot.partition == partition) && !bugs::REDO_CHUNKS_HANDED_OFF.is_on()
             || records.any(|record| record.partition() == partition && !self.has_stored(&record))
+    }
+
+    /// Whether a transaction stays unsettled until an operator acts, because this core is read-only or its disk is full.
+    pub fn has_stuck_transaction(&self) -> bool {
+        self.redo.is_in_doubt || self.redo.lasting_refusal().is_some()
     }
 
     /// Whether this core has applied records to store or obsolete redo records to delete, and its disk lets it.

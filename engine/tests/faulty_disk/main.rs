@@ -36,6 +36,7 @@ mod tombstone_gc;
 mod touched;
 mod transfer;
 mod transfer_faults;
+mod unsettled_transactions;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
