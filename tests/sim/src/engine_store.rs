@@ -404,6 +404,10 @@ impl Store for EngineStore {
         self.store.has_unwritten(partition, up_to)
     }
 
+    fn has_unsettled_transaction(&self, partition: PartitionId) -> bool {
+        self.store.has_unsettled_transaction(partition)
+    }
+
     fn is_arriving(&self, partition: PartitionId) -> bool {
         self.store.is_arriving(partition)
     }

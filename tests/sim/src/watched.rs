@@ -118,6 +118,10 @@ impl<S: Store> Store for Watched<S> {
         self.inner.has_unwritten(partition, up_to)
     }
 
+    fn has_unsettled_transaction(&self, partition: PartitionId) -> bool {
+        self.inner.has_unsettled_transaction(partition)
+    }
+
     fn is_arriving(&self, partition: PartitionId) -> bool {
         self.inner.is_arriving(partition)
     }

@@ -140,7 +140,7 @@ pub trait Store {
     fn has_unwritten(&self, partition: PartitionId, up_to: Clock) -> bool;
 
     /// Whether a catch-up of a partition could miss a part of a transaction that this node has run as a standalone one (rule
-    /// TX13).
+    /// TX13). The default suits a store without such transactions. A store that wraps another must forward the call.
     fn has_unsettled_transaction(&self, _partition: PartitionId) -> bool {
         false
     }
