@@ -396,6 +396,13 @@ impl<D: Disk> Shard<D> {
         self.execution.transactions.thresholds.leases_max = leases_max;
     }
 
+    /// Whether this core holds partitions back until its node restarts.
+    #[cfg(feature = "testing")]
+    pub fn needs_restart_for_join(&self) -> bool {
+        let engine = self.execution.engine();
+        engine.has_stuck_transaction() && engine.write_refusal().is_some()
+    }
+
     /// Gives every round of a transaction a prepare phase, as if its keys were contended.
     #[cfg(feature = "testing")]
     pub fn set_prepares_transactions(&mut self, always: bool) {

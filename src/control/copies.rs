@@ -122,7 +122,7 @@ impl<H: Host> Control<H> {
             return Some(CopiesWait::Join);
         }
         // Its new replicas would stay partial, and the larger quorums would need all the others.
-        let full = health.faults.iter().find(|(_, fault)| **fault == Fault::RefusesWrites);
+        let full = health.faults.iter().find(|(_, fault)| matches!(fault, Fault::HoldsBack | Fault::RefusesWrites));
         full.map(|(node, _)| CopiesWait::Space(*node))
     }
 

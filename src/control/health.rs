@@ -283,6 +283,7 @@ impl<H: Host> Control<H> {
         let cores = self.node.health.condition();
         let faults = [
             (self.host.has_hanging_core(), Fault::CoreHangs),
+            (cores.holds_back, Fault::HoldsBack),
             (cores.refuses_writes && !mutated(Mutation::FullReplicaCounts), Fault::RefusesWrites),
             (cores.is_damaged, Fault::Damaged),
         ];

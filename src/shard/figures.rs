@@ -96,6 +96,7 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     core.node.metrics.cores()[usize::from(core.number)].publish(&core.counts);
     let condition = CoreCondition {
         refuses_writes: !engine.takes_new_keys(),
+        holds_back: engine.has_stuck_transaction(),
         is_damaged: statistics.partitions_damaged > 0,
         trees: execution.trees.audits.health(),
         hints_for: engine.hint_targets().filter_map(|(target, _)| NodeId::checked(target)).collect(),

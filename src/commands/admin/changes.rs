@@ -1,7 +1,7 @@
 //! Membership changes: JOIN, LEAVE, REMOVE, FORGET and WEIGHT, and batches of them with PLAN and APPLY.
 //!
 //! The control plane decides whether a change is allowed. This module parses the arguments, and refuses a LEAVE that
-//! takes the cluster below its replication factor unless it has FORCE.
+//! takes the cluster below its replication factor unless it has FORCE. It also refuses a JOIN that could not finish.
 //!
 //! Invariant: an invalid argument is named in the error, and nothing is changed.
 
@@ -18,6 +18,7 @@ use crate::commands::session::{Answer, SessionCommand};
 use crate::commands::table::Command;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Plan};
 use crate::node::view::cluster_view::{ClusterView, MemberView, SharedView};
+use crate::node::view::health::Fault;
 
 /// Maximum changes in one command: more than the number of members.
 const CHANGES_MAX: usize = 2048;
@@ -80,6 +81,9 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
         }
         other => unreachable!("{other:?} changes no member"),
     }?;
+    if request.manner != AdminMode::Plan {
+        check_joins(view, &request.changes)?;
+    }
     match too_few_remain(view, &request.changes) {
         Some(remain) if request.manner != AdminMode::Plan && !has("force") => Err(format!(
             "ERR fewer members would remain ({remain}) than the replication factor ({}): let another node join first, or accept \
@@ -87,6 +91,19 @@ fn parse_request(view: &ClusterView, command: Command, words: &[&[u8]]) -> Resul
             view.wanted.max(view.target_copies())
         )),
         _ => Ok(request),
+    }
+}
+
+/// Refuses a new member while another holds partitions back. Their new replicas would stay partial, and so their writes would
+/// find no quorum (rule TX13).
+fn check_joins(view: &ClusterView, changes: &[(NodeId, MapChange)]) -> Result<(), String> {
+    let is_new = |node| view.member(node).is_some_and(|member| member.role == Role::Joining);
+    let adds_member = changes.iter().any(|(node, change)| *change == MapChange::Join && is_new(*node));
+    match view.health.faults.iter().find(|(_, fault)| **fault == Fault::HoldsBack) {
+        Some((node, fault)) if adds_member => {
+            Err(format!("ERR no node can join now, because {} {}", name_of(view, *node), fault.predicate()))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -11,6 +11,7 @@
 //!  9  with flag 64: the sender's replication factor (1), and the fingerprint under which it sees no rebalance (8)
 //!  1  with flag 128: 1 they are not verified yet, 2 one has lost pages
 //! 24  since version 11, three clocks: the epoch of the sender's replica states, the newest loss, the newest accepted one
+//!  1  since version 11, more flags: 1 holds partitions back, which comes with "refuses writes"
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -28,7 +29,11 @@ const IS_DEMOTED: u8 = 16;
 const FINDS_SLOW: u8 = 32;
 const HAS_COPIES: u8 = 64;
 const DOUBTS_TREES: u8 = 128;
-const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
+/// In the second byte of flags.
+const HOLDS_BACK: u8 = 1;
+/// A reader takes the first fault of a flag.
+const FAULTS: [(u8, Fault); 4] =
+    [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (4, Fault::HoldsBack), (8, Fault::Damaged)];
 
 /// How far a member has followed a change of the replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +100,7 @@ impl Report {
         for clock in [self.condition.epoch, self.condition.losses.newest, self.condition.losses.accepted] {
             out.extend(clock.raw().to_le_bytes());
         }
+        out.push(flag(self.condition.fault == Some(Fault::HoldsBack), HOLDS_BACK));
     }
 
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
@@ -117,6 +123,8 @@ impl Report {
         let has_clocks = !bytes.rest().is_empty();
         let mut clock = || if has_clocks { Clock::from_raw(bytes.u64()?) } else { Some(Clock::ZERO) };
         let (epoch, losses) = (clock()?, LossRecord { newest: clock()?, accepted: clock()? });
+        let more_flags = if has_clocks { bytes.u8()? } else { 0 };
+        let fault = if more_flags & HOLDS_BACK == 0 { fault } else { Some(Fault::HoldsBack) };
         let is_demoted = flags & IS_DEMOTED != 0;
         let condition = Condition { fault, hints_for, unreached, is_demoted, copies, trees, epoch, losses };
         let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
@@ -147,9 +155,19 @@ mod tests {
             Vec::new(),
         );
         report.write(&mut bytes);
-        let of_version_10 = bytes.len() - 24;
+        let of_version_10 = bytes.len() - 25;
         assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_some() == (length == of_version_10)));
         bytes.push(7);
         assert_eq!(Report::read(&bytes), Some(report));
+    }
+
+    #[test]
+    fn version_10_takes_a_member_that_holds_back_for_one_that_refuses_writes() {
+        let condition = Condition { fault: Some(Fault::HoldsBack), ..Condition::default() };
+        let mut bytes = Vec::new();
+        Report { condition, ..Report::default() }.write(&mut bytes);
+        let fault = |bytes| Report::read(bytes).unwrap().condition.fault;
+        assert_eq!(fault(&bytes), Some(Fault::HoldsBack));
+        assert_eq!(fault(&bytes[..bytes.len() - 25]), Some(Fault::RefusesWrites));
     }
 }

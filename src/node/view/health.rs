@@ -22,6 +22,9 @@ pub(crate) enum Fault {
     /// It sends nothing over TCP.
     Unresponsive,
     CoreHangs,
+    /// It cannot write, and so cannot complete a transaction that it has run as a standalone node. No other node may copy that
+    /// transaction's partitions meanwhile (rule TX13).
+    HoldsBack,
     RefusesWrites,
     Damaged,
     /// Some member keeps hints for it.
@@ -34,6 +37,7 @@ impl Fault {
         match self {
             Self::Unresponsive => "unresponsive",
             Self::CoreHangs => "core-hangs",
+            Self::HoldsBack => "holds-back",
             Self::RefusesWrites => "refuses-writes",
             Self::Damaged => "damaged",
             Self::Behind => "behind",
@@ -45,6 +49,10 @@ impl Fault {
         match self {
             Self::Unresponsive => "answers no requests: check that it runs, and that TCP passes between the nodes",
             Self::CoreHangs => "has a core that hangs: read its log, and restart it",
+            Self::HoldsBack => {
+                "cannot write its last transactions, so no other node can copy their partitions: repair its disk or free space, \
+                 and restart it"
+            }
             Self::RefusesWrites => "refuses writes: its disk or memory is full, or its disk fails",
             Self::Damaged => "has damaged data that is not repaired yet",
             Self::Behind => "is behind: it has not got all hinted writes yet",
@@ -107,6 +115,8 @@ impl Health {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CoreCondition {
     pub(crate) refuses_writes: bool,
+    /// See [`Fault::HoldsBack`].
+    pub(crate) holds_back: bool,
     pub(crate) is_damaged: bool,
     pub(crate) trees: TreeHealth,
     /// The members for which it keeps hints.
@@ -141,6 +151,7 @@ impl SharedHealth {
         for core in &self.cores {
             let core = core.lock().expect("a panic ends the process");
             all.refuses_writes |= core.refuses_writes;
+            all.holds_back |= core.holds_back;
             all.is_damaged |= core.is_damaged;
             all.trees = all.trees.max(core.trees);
             all.is_saturated |= core.is_saturated;

@@ -3,6 +3,7 @@
 //! The new nodes start and join at their own times, so the ring grows at once or in steps. Half of these
 //! runs have no faults, and then no command may be refused or end in doubt.
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 
@@ -82,11 +83,22 @@ impl World {
         Some(self.machines[observer].serving()?.view.get().member(node_id(node))?.role)
     }
 
-    /// Waits until every node has a ring of all nodes.
+    /// Waits until every node has a ring of all nodes. The operator restarts the founder if it holds partitions back, as its
+    /// status advises: joins are refused until then, and writes to those partitions wait for their deadlines (rule TX13).
     pub(super) fn wait_for_first_join(&mut self) -> Result<(), Violation> {
-        self.wait(Promise::Convergence, |world| {
-            Some(format!("the ring of n{} has not grown", world.with_smaller_ring()?))
-        })
+        let obstacle = |world: &Self| Some(format!("the ring of n{} has not grown", world.with_smaller_ring()?));
+        self.wait(Promise::Convergence, |world| if world.founder_holds_back() { None } else { obstacle(world) })?;
+        if self.founder_holds_back() {
+            self.restart_read_only_nodes()?;
+        }
+        self.wait(Promise::Convergence, obstacle)
+    }
+
+    /// Whether the founder has a core that is read-only, and cannot complete a transaction.
+    fn founder_holds_back(&self) -> bool {
+        let is_reported = self.machines[0].serving().is_some_and(|node| node.metrics.sum(Metric::ReadOnly) > 0);
+        let cores = self.machines[0].process.iter().flat_map(|process| &process.cores);
+        is_reported && cores.filter_map(|core| core.shard.as_ref()).any(|shard| shard.needs_restart_for_join())
     }
 
     /// A node whose ring lacks some machine.

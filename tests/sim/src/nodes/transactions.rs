@@ -186,11 +186,7 @@ impl World {
 
     fn end_transactions(&mut self, mode: TransactionMode, random: &mut Random) -> Result<(), Violation> {
         match mode {
-            TransactionMode::FirstJoin => {
-                self.wait_for_first_join()?;
-                // A read-only founder may keep partitions until its restart, and each command on those waits 15 s (rule TX13).
-                self.restart_read_only_nodes()?;
-            }
+            TransactionMode::FirstJoin => self.wait_for_first_join()?,
             TransactionMode::FullNodes => {
                 self.make_room();
                 self.run_until(self.now + REPORTED)?;

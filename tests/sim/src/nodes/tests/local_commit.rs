@@ -6,6 +6,7 @@ use std::panic::catch_unwind;
 
 use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
+use annulus_cluster::placement::route::Routes;
 use annulus_object::Fullness;
 
 use super::connections::{Client, integer};
@@ -13,6 +14,7 @@ use super::scripted::{LASTING, three_nodes};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::collections::numbers;
+use crate::nodes::machine::client_address;
 use crate::nodes::shape::Shape;
 use crate::nodes::trees::TreeMode;
 use crate::seeds::{Consumer, Random};
@@ -46,6 +48,7 @@ impl Standalone {
         let mut world = World::scripted(shape);
         world.machines[0].cores = 3;
         world.machines[0].sizes.hot_log_bytes = 512 << 10;
+        world.machines[0].sizes.limits.leftovers_kept_us = SECOND;
         world.start(0);
         world.run_to("the start", |world| world.unsettled(1).is_none()).unwrap();
         let core_of = |tag: &String| world.node(0).map.core_of(world.partition_of(tag));
@@ -422,8 +425,7 @@ fn a_flush_keeps_the_redo_record_of_a_read_only_core() {
         let mut node = Standalone::start(durable());
         node.ask("SET b@1 old");
         assert_eq!(node.ask("MULTI; SET a@0 new; SET b@1 new; EXEC"), "*2 +OK +OK");
-        let cores = &mut node.world.machines[0].process.as_mut().unwrap().cores;
-        cores[1].shard.as_mut().unwrap().engine().refuse_writes();
+        node.refuse_writes(1);
         assert!(node.ask("FLUSHALL").starts_with('-'));
         node.crash(3);
         assert_eq!(node.ask("GET b@1"), "$3 new", "the write is lost");
@@ -483,51 +485,149 @@ fn transactions_go_on_across_a_first_join() {
     node.assert_each_job_once();
 }
 
-/// Lets a standalone node grow to so many nodes while core 1 is read-only, and then restarts it. Returns the length of a value
-/// that only a redo record had, after two more bytes.
-fn length_after_joins(machines: usize) -> String {
-    let mut node = Standalone::start(Shape { machines, ..durable() });
+/// The status line names a founder that holds partitions back with these words.
+const HOLDS_BACK: &str = "cannot write its last transactions";
+
+impl Standalone {
+    fn refuse_writes(&mut self, core: usize) {
+        let cores = &mut self.world.machines[0].process.as_mut().unwrap().cores;
+        cores[core].shard.as_mut().unwrap().engine().refuse_writes();
+    }
+
+    fn start_others(&mut self) {
+        (1..self.world.machines.len()).for_each(|other| self.world.start(other));
+        self.world.run_for(2 * SECOND);
+    }
+
+    /// Lets all other nodes join.
+    fn grow(&mut self) {
+        self.start_others();
+        (1..self.world.machines.len()).for_each(|other| self.world.ask_to_join(other));
+        self.world.wait_for_first_join().unwrap();
+    }
+
+    /// The reply to a command that a new node gets while it does not reach the founder.
+    fn ask_without_founder(&mut self, command: &str) -> String {
+        self.world.isolate(0);
+        let reply = self.world.try_script(1, command).unwrap();
+        self.world.reconnect();
+        reply
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_node_joins_until_a_read_only_core_has_completed_its_transaction() {
+    let mut node = Standalone::start(Shape { machines: 3, ..durable() });
     assert_eq!(node.ask("MULTI; SET a@0 new; SET b@1 new; EXEC"), "*2 +OK +OK");
-    let append = format!("APPEND b{} er", node.tags[1]);
-    let world = &mut node.world;
-    let cores = &mut world.machines[0].process.as_mut().unwrap().cores;
-    cores[1].shard.as_mut().unwrap().engine().refuse_writes();
-    (1..machines).for_each(|other| world.start(other));
-    world.run_for(SECOND);
-    (1..machines).for_each(|other| world.ask_to_join(other));
-    world.run_for(5 * SECOND);
-    world.isolate(0);
-    let early = world.try_script(1, &append).unwrap();
-    world.reconnect();
-    world.heal().unwrap();
-    if early.starts_with('-') { world.script(1, &append).unwrap() } else { early }
+    node.refuse_writes(1);
+    node.start_others();
+    for asked in [0, 1] {
+        let reply = node.world.try_script(asked, &format!("DYN.ADMIN JOIN {}", client_address(1))).unwrap();
+        assert!(reply.starts_with("-ERR no node can join now") && reply.ends_with("restart it"), "{reply}");
+    }
+    assert_eq!(node.ask("INCR c@0"), ":1");
+    (1..3).for_each(|other| node.world.ask_to_join(other));
+    node.world.wait_for_first_join().unwrap();
+    node.world.heal().unwrap();
+    assert_eq!(node.ask_without_founder(&format!("APPEND b{} er", node.tags[1])), ":5");
+}
+
+/// The new nodes are the way to rescue its data.
+#[test]
+#[ignore = "slow"]
+fn nodes_join_a_read_only_core_that_has_completed_its_transactions() {
+    let mut node = Standalone::start(Shape { machines: 3, ..durable() });
+    assert_eq!(node.ask("MULTI; SET a@0 new; SET b@1 new; EXEC"), "*2 +OK +OK");
+    node.world.run_for(CLEANUP);
+    node.refuse_writes(1);
+    node.grow();
+    node.world.run_for(5 * SECOND);
+    assert_eq!(node.world.node(0).metrics.sum(Metric::ReadOnly), 1);
+    assert_eq!(node.ask_without_founder(&format!("APPEND b{} er", node.tags[1])), ":5");
+}
+
+/// Lets a standalone node grow to so many nodes, while one core has a redo record and the next one becomes read-only. Restarts it
+/// when the records of the partitions that it has handed off are gone. Returns the length of a value that only the redo record
+/// had, after two more bytes.
+fn length_after_joins(machines: usize, coordinator: u16) -> String {
+    let (mut node, owner) = (Standalone::start(Shape { machines, ..durable() }), (coordinator + 1) % 3);
+    node.block_log(owner);
+    assert_eq!(node.ask(&format!("MULTI; SET a@{coordinator} new; SET b@{owner} new; EXEC")), "*2 +OK +OK");
+    node.grow();
+    node.refuse_writes(owner.into());
+    node.world.machines[0].stuck_log = None;
+    node.world.run_for(5 * SECOND);
+    for asked in [0, 1] {
+        let status = node.world.try_script(asked, "DYN.ADMIN STATUS").unwrap();
+        assert!(status.contains(HOLDS_BACK) && status.contains("holds-back"), "{status}");
+    }
+    if machines > 3 {
+        node.world.run_for(25 * SECOND);
+    }
+    println!(
+        "DEBUG {coordinator} chunks {} {}",
+        node.redo_chunks(),
+        node.world.try_script(0, "DYN.ADMIN MOVES").unwrap()
+    );
+    let append = format!("APPEND b{} er", node.tags[usize::from(owner)]);
+    let early = node.ask_without_founder(&append);
+    node.world.heal().unwrap();
+    if early.starts_with('-') { node.world.script(1, &append).unwrap() } else { early }
 }
 
 #[test]
 #[ignore = "slow"]
 fn joins_wait_for_the_redo_record_of_a_read_only_core() {
-    assert_eq!([3, 6].map(length_after_joins), [":5"; 2]);
+    assert_eq!(length_after_joins(3, 0), ":5");
     let _on = annulus::deliberate_bug("catch-up-misses-redo").unwrap().switch_on();
-    assert_eq!(length_after_joins(3), ":2");
+    assert_eq!(length_after_joins(3, 0), ":2");
 }
 
-/// The commit is a redo record in one case, and an atomic frame in the other. Its second write fails too.
+/// A core of the founder whose first partition, which has its redo records, moves away when five nodes join.
+fn core_that_hands_off_its_redo_records() -> u16 {
+    let mut node = Standalone::start(Shape { machines: 6, ..durable() });
+    node.grow();
+    let founder = node.world.node(0);
+    let view = founder.view.get();
+    let stays = |core: u16| view.routes.target_replicas(founder.map.owned(core).start as u16).contains(&view.own);
+    (0..3).find(|core| !stays(*core)).expect("half of the partitions move away")
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_founder_keeps_the_partition_with_a_redo_record_that_another_core_needs() {
+    let coordinator = core_that_hands_off_its_redo_records();
+    assert_eq!(length_after_joins(6, coordinator), ":5");
+    let _on = annulus::deliberate_bug("redo-chunks-handed-off").unwrap().switch_on();
+    assert_eq!(length_after_joins(6, coordinator), ":2");
+}
+
+/// Lets a transaction end in doubt while two nodes join. Returns whether they serve its key of this core before the founder's
+/// restart.
+fn serves_key_in_doubt(core: usize) -> bool {
+    let mut node = Standalone::start(Shape { machines: 3, ..durable() });
+    node.world.run_for(CLEANUP);
+    node.world.machines[0].stuck_log = Some(0);
+    let transaction = node.begin(&format!("MSETNX a@0 1 b@{core} 1"));
+    node.grow();
+    node.fail_stuck_write();
+    node.fail_stuck_write();
+    assert!(node.world.receive(transaction, 1)[0].starts_with("-INDOUBT"));
+    node.world.run_for(5 * SECOND);
+    assert!(node.world.try_script(1, "DYN.ADMIN STATUS").unwrap().contains(HOLDS_BACK));
+    let reply = node.ask_without_founder(&format!("PERSIST b{}", node.tags[core]));
+    node.world.heal().unwrap();
+    let count = node.ask_without_founder(&format!("EXISTS a{} b{}", node.tags[0], node.tags[core]));
+    assert!(count == ":0" || count == ":2", "not atomic: {count}");
+    !reply.starts_with('-')
+}
+
+/// The commit is an atomic frame in one case, and a redo record in the other.
 #[test]
 #[ignore = "slow"]
 fn a_commit_in_doubt_keeps_its_partitions_from_being_copied() {
-    for other in ["b@0", "b@1"] {
-        let mut node = Standalone::start(Shape { machines: 3, ..durable() });
-        node.block_log(0);
-        let client = node.begin(&format!("MULTI; SET a@0 new; SET {other} new; EXEC"));
-        while node.world.count(Metric::ReadOnly) == 0 {
-            node.fail_stuck_write();
-            node.world.machines[0].stuck_log = Some(0);
-            node.world.run_for(CLEANUP);
-        }
-        node.world.machines[0].stuck_log = None;
-        assert!(node.world.receive(client, 4)[3].starts_with("-INDOUBT"));
-        let other = other.replace("@0", &node.tags[0]).replace("@1", &node.tags[1]);
-        let partition = node.world.partition_of(&other);
-        assert!(node.world.engine_of(0, partition).has_unsettled_transaction(partition), "{other}");
-    }
+    assert_eq!([0, 1].map(serves_key_in_doubt), [false; 2]);
+    let _on = annulus::deliberate_bug("doubtful-commit-copied").unwrap().switch_on();
+    assert_eq!([0, 1].map(serves_key_in_doubt), [true; 2]);
 }
