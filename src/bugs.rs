@@ -92,6 +92,9 @@ pub(crate) const UNCHOSEN_COPY_READ: Bug = Bug::new("unchosen-copy-read");
 /// A transaction finds a key expired without a promise, so an extension that is under way can still succeed.
 pub(crate) const EXPIRED_COPY_READ: Bug = Bug::new("expired-copy-read");
 
+/// Any number of scripts pause at one time, each with its Lua memory.
+pub(crate) const PAUSES_ARE_UNLIMITED: Bug = Bug::new("pauses-are-unlimited");
+
 const ALL: &[Bug] = &[
     OPTIMISTIC_LOCK_NOT_CHECKED,
     READS_VALIDATED_BEFORE_INTENTS,
@@ -100,6 +103,7 @@ const ALL: &[Bug] = &[
     LATE_VALIDATION_COUNTS,
     UNCHOSEN_COPY_READ,
     EXPIRED_COPY_READ,
+    PAUSES_ARE_UNLIMITED,
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
     UNCONFIRMED_VIEW_IS_READ,

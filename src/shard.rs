@@ -396,6 +396,12 @@ impl<D: Disk> Shard<D> {
         self.execution.transactions.thresholds.leases_max = leases_max;
     }
 
+    /// The number of scripts that have paused at a key.
+    #[cfg(feature = "testing")]
+    pub fn paused_scripts(&self) -> usize {
+        self.execution.transactions.paused_passes()
+    }
+
     /// Whether this core holds partitions back until its node restarts.
     #[cfg(feature = "testing")]
     pub fn needs_restart_for_join(&self) -> bool {

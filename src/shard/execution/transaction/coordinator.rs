@@ -27,6 +27,7 @@ use super::locks::{LockReply, LockRequest, LockTerms};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::{TransactionEvent, Transactions, refusal};
+use crate::bugs;
 use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
@@ -435,7 +436,10 @@ impl<D: Disk> Execution<D> {
         attempt.passes += 1;
         let now_ms =
             *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(attempt.granted.last_live_ms()));
-        if attempt.pauses > 0 && self.transactions.batches.pausing() >= PAUSING_MAX {
+        if attempt.pauses > 0
+            && self.transactions.batches.pausing() >= PAUSING_MAX
+            && !bugs::PAUSES_ARE_UNLIMITED.is_on()
+        {
             attempt.pauses = 0;
         }
         if batch.is_long || attempt.pauses > 0 {

@@ -153,6 +153,13 @@ impl LongPass {
     }
 }
 
+#[cfg(feature = "testing")]
+impl crate::shard::execution::transaction::Transactions {
+    pub(in crate::shard) fn paused_passes(&self) -> usize {
+        self.batches.all.values().filter(|batch| matches!(batch.phase, Phase::Paused(_))).count()
+    }
+}
+
 impl<D: Disk> Execution<D> {
     pub(super) fn queue_pass(&mut self, core: &mut Core, batch: Box<TransactionBatch>, pass: LongPass) {
         assert!(matches!(batch.phase, Phase::OnThread), "the pass has the workspace");

@@ -5,7 +5,8 @@ use annulus::node::telemetry::metrics::Metric;
 use super::Subject::{X, Y};
 use super::{AUDIT, Stage, TRANSFER};
 use crate::clock::{MILLISECOND, SECOND};
-use crate::nodes::tests::connections::Client;
+use crate::nodes::World;
+use crate::nodes::tests::connections::{Client, bulk};
 use crate::nodes::tests::interception::MessageKind::{Check, Prepare};
 
 /// A stage on which all locks are optimistic.
@@ -118,8 +119,8 @@ fn a_script_that_follows_a_chain_of_keys_needs_few_passes() {
     assert!((1..=6).contains(&passes), "{passes} passes have paused");
 }
 
-#[test]
-fn more_scripts_follow_chains_than_may_pause_at_once() {
+/// Runs five scripts that follow chains. Returns the greatest number of them that were paused at one time.
+fn most_paused_scripts() -> usize {
     let prefixes = ["a", "b", "c", "d", "e"];
     let mut stage = Stage::new([1, 1]);
     for prefix in prefixes {
@@ -131,9 +132,26 @@ fn more_scripts_follow_chains_than_may_pause_at_once() {
         // Scripts that arrive together would share a batch.
         stage.world.run_for(MILLISECOND);
     }
-    for (client, prefix) in clients {
-        assert_eq!(stage.receive(client, 1), format!("{prefix}:{LINKS}"));
-    }
+    let mut most = 0;
+    let have_ended = |world: &mut World| {
+        let cores = &world.machines[0].process.as_ref().unwrap().cores;
+        most = most.max(cores[0].shard.as_ref().unwrap().paused_scripts());
+        clients.retain(|(client, prefix)| {
+            let Some(reply) = world.replies(*client).pop() else { return true };
+            assert_eq!(reply, bulk(&format!("{prefix}:{LINKS}")));
+            false
+        });
+        clients.is_empty()
+    };
+    stage.world.run_to("the replies", have_ended).unwrap();
+    most
+}
+
+#[test]
+fn more_scripts_follow_chains_than_may_pause_at_once() {
+    assert_eq!(most_paused_scripts(), 2);
+    let _on = annulus::deliberate_bug("pauses-are-unlimited").unwrap().switch_on();
+    assert!(most_paused_scripts() > 2);
 }
 
 /// A script that increments so many keys with a prefix.
