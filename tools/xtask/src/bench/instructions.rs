@@ -121,6 +121,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         shell::run(&mut shell::cargo(&["build", "--release", "--locked", "--package", "annulus"]))?;
     }
     let program = absolute(arguments.server.clone().unwrap_or_else(|| shell::target().join("release/annulus")))?;
+    check_left_out(&program)?;
     let (path, failed) = (shell::root().join(STORED), |error: &dyn std::error::Error| format!("{STORED}: {error}"));
     let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
     let stored: BTreeMap<&str, u64> = serde_json::from_str(&text).map_err(|error| failed(&error))?;
@@ -154,6 +155,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         return std::fs::write(path, format!("{:#}\n", serde_json::json!(counts))).map_err(|error| failed(&error));
     }
     if dearer.is_empty() { Ok(()) } else { Err(format!("dearer now: {}; --store accepts that", dearer.join(", "))) }
+}
+
+/// Fails if the program lacks a function that is left out. Callgrind would count it under its new name, without a warning.
+fn check_left_out(program: &Path) -> Result<(), String> {
+    let symbols = shell::output(shell::command("nm", &["--demangle"]).arg(program))?;
+    for function in GROUPS.iter().flat_map(|group| group.left_out) {
+        if !symbols.contains(function) {
+            return Err(format!("not left out, perhaps renamed or inlined: {function}"));
+        }
+    }
+    Ok(())
 }
 
 /// The running nodes of a group.
