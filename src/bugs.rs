@@ -95,6 +95,9 @@ pub(crate) const EXPIRED_COPY_READ: Bug = Bug::new("expired-copy-read");
 /// Any number of scripts pause at one time, each with its Lua memory.
 pub(crate) const PAUSES_ARE_UNLIMITED: Bug = Bug::new("pauses-are-unlimited");
 
+/// Watched keys are read again only at ticks, so a core that has many loses track of them.
+pub(crate) const REREADS_WAIT_FOR_TICK: Bug = Bug::new("rereads-wait-for-tick");
+
 const ALL: &[Bug] = &[
     OPTIMISTIC_LOCK_NOT_CHECKED,
     READS_VALIDATED_BEFORE_INTENTS,
@@ -104,6 +107,7 @@ const ALL: &[Bug] = &[
     UNCHOSEN_COPY_READ,
     EXPIRED_COPY_READ,
     PAUSES_ARE_UNLIMITED,
+    REREADS_WAIT_FOR_TICK,
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
     UNCONFIRMED_VIEW_IS_READ,

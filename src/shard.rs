@@ -396,6 +396,12 @@ impl<D: Disk> Shard<D> {
         self.execution.transactions.thresholds.leases_max = leases_max;
     }
 
+    /// Lets this core read so many watched keys again at one time.
+    #[cfg(feature = "testing")]
+    pub fn limit_rereads(&mut self, rereads_max: usize) {
+        self.execution.observers.watches.rereads_max = rereads_max;
+    }
+
     /// The number of scripts that have paused at a key.
     #[cfg(feature = "testing")]
     pub fn paused_scripts(&self) -> usize {
@@ -570,6 +576,10 @@ impl<D: Disk> Shard<D> {
         self.take_ended();
         if self.drain == Drain::No {
             self.execution.step_removals(&mut self.core);
+        }
+        // The answers of this iteration have made room for further rereads.
+        if self.execution.observers.watches.is_behind(&self.core) {
+            self.execution.reread_watched(&self.core);
         }
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");

@@ -283,7 +283,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Begins the rereads of watched keys that are due. They are no Paxos rounds, which might give a tombstone a new dot.
-    pub(super) fn reread_watched(&mut self, core: &Core) {
+    pub(in crate::shard) fn reread_watched(&mut self, core: &Core) {
         while self.replication.has_room()
             && let Some(owned) = self.observers.watches.next_reread(core)
         {

@@ -26,6 +26,7 @@ use annulus_object::{Clock, Context, Dot, KeyMap};
 use super::owned_key::OwnedKey;
 use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
+use crate::{bugs, limits};
 
 /// The interval between two reads of an absent key.
 const REREAD_US: u64 = 2_000_000;
@@ -116,12 +117,19 @@ struct WatchedKey {
 }
 
 /// The watched keys of a core, by their hashes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::shard) struct Watches {
     keys: KeyMap<WatchedKey>,
     /// The time of the next reread, for each key with an [`Absence`].
     schedule: BTreeSet<(u64, u128)>,
     rereads_in_flight: usize,
+    pub(in crate::shard) rereads_max: usize,
+}
+
+impl Default for Watches {
+    fn default() -> Self {
+        Self { keys: KeyMap::default(), schedule: BTreeSet::new(), rereads_in_flight: 0, rereads_max: REREADS_MAX }
+    }
 }
 
 impl Watches {
@@ -225,9 +233,17 @@ impl Watches {
         }
     }
 
+    /// Whether a tick has left rereads that were due. They cannot wait for further ticks: those would reach only some ten
+    /// thousand keys within a gap.
+    #[inline]
+    pub(in crate::shard) fn is_behind(&self, core: &Core) -> bool {
+        let is_late = |(due_us, _): &(u64, u128)| due_us + (limits::TICK.as_micros() as u64) < core.now_us();
+        self.schedule.first().is_some_and(is_late) && !bugs::REREADS_WAIT_FOR_TICK.is_on()
+    }
+
     /// Takes the next key whose reread is due.
     pub(super) fn next_reread(&mut self, core: &Core) -> Option<OwnedKey> {
-        while self.rereads_in_flight < REREADS_MAX && self.schedule.first()?.0 <= core.now_us() {
+        while self.rereads_in_flight < self.rereads_max && self.schedule.first()?.0 <= core.now_us() {
             let (_, hash) = self.schedule.pop_first()?;
             let absence = self.absence(hash).expect("only absent keys are scheduled");
             if absence.last_read.is_too_old(core) {

@@ -107,6 +107,24 @@ fn an_untouched_absent_key_fails_no_transaction() {
     commit_on_untouched_keys::<4>();
 }
 
+/// Whether a transaction runs after a long WATCH of more keys than the ticks of a gap begin rereads for.
+fn commits_on_many_absent_keys() -> bool {
+    let (mut world, [watcher, ..]) = cluster::<3>(1);
+    world.machines[0].process.as_mut().unwrap().cores[0].shard.as_mut().unwrap().limit_rereads(1);
+    let keys: String = (0..400).map(|number| format!(" k{number}")).collect();
+    assert_eq!(world.ask(watcher, &format!("WATCH{keys}")), ["+OK"]);
+    world.run_for(PURGED);
+    world.commits(watcher)
+}
+
+#[test]
+#[ignore = "slow"]
+fn many_untouched_absent_keys_fail_no_transaction() {
+    assert!(commits_on_many_absent_keys());
+    let _on = annulus::deliberate_bug("rereads-wait-for-tick").unwrap().switch_on();
+    assert!(!commits_on_many_absent_keys());
+}
+
 #[test]
 fn watch_deletes_no_value_that_has_expired_by_its_own_clock_alone() {
     let (mut world, clients) = cluster::<2>(1);
