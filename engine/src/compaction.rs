@@ -31,6 +31,7 @@ pub(crate) mod policy;
 pub(crate) mod schedule;
 mod search;
 mod step;
+mod tombstones;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -145,6 +146,8 @@ pub(crate) struct Pacing {
     pub(crate) force_flush_through: u64,
     /// Compact partitions with many purged keys, regardless of their share of garbage.
     pub(crate) compacts_purged: bool,
+    /// See [`Engine::droppable_below`]. This is its value at the last tick.
+    pub(crate) droppable_below: Clock,
     /// Also compact partitions with any purged key (a sweep); and the time of the last sweep.
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,

@@ -121,6 +121,8 @@ pub(crate) struct FileSet<F> {
     held_to: Clock,
     /// The clock of the FLUSHALL marker that the last compaction applied.
     pub(crate) flush_all_clock: Clock,
+    /// The last compaction of a standalone node was free to drop the tombstones below this clock.
+    pub(crate) tombstones_dropped_below: Clock,
     /// Forces a compaction regardless of garbage: the partition was dropped, or its footers lack information.
     pub(crate) must_compact: bool,
     /// The value of `must_compact` when the last compaction began, which may yet fail.
@@ -191,6 +193,7 @@ impl<F> Default for FileSet<F> {
             purged: 0,
             held_to: Clock::ZERO,
             flush_all_clock: Clock::ZERO,
+            tombstones_dropped_below: Clock::ZERO,
             must_compact: false,
             had_to_compact: false,
             damaged: false,

@@ -5,7 +5,8 @@
 //! of deleted keys would stay in the index, and one old value in the large-record instance would pin those in partition
 //! files. Both instances are therefore flushed once purged keys make up half of the log's: at least one key is removed
 //! for each key rewritten. Partition files are compacted once a quarter of their keys are purged, however few bytes
-//! that frees. Keys with prunable contexts (`gc::context_pruning`) count as purged here.
+//! that frees. Keys with prunable contexts (`gc::context_pruning`) count as purged here, and so do the
+//! tombstones of a standalone node that only the log keeps in their files (`tombstones`).
 //!
 //! Without writes, a few purged keys among many live ones would stay for ever. So an idle core *sweeps*: it removes all
 //! of them, at intervals that grow with the amount of data to rewrite.
@@ -73,7 +74,7 @@ impl<D: Disk> Engine<D> {
         let replayed_from = self.wal.replayed_from(&[]);
         let held =
             self.partition_files.iter().filter(|(_, set)| set.is_held(replayed_from)).map(|(_, set)| set.purged());
-        let purged = purged + held.sum::<u64>() + self.gc.contexts.count_in_log();
+        let purged = purged + held.sum::<u64>() + self.gc.contexts.count_in_log() + self.tombstones_held_by_log();
         purged > 0 && (self.pacing.sweeps || 2 * purged >= live)
     }
 

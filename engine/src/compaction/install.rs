@@ -280,6 +280,7 @@ impl<D: Disk> Engine<D> {
                 for partition in partitions {
                     let set = self.partition_files.set_mut(*partition);
                     set.flush_all_clock = Clock::ZERO;
+                    set.tombstones_dropped_below = Clock::ZERO;
                     set.must_compact |= set.had_to_compact;
                 }
             }

@@ -100,7 +100,7 @@ pub(crate) struct FileSetState {
     pub(crate) garbage_bytes: u64,
     /// A FLUSHALL deleted all or many of its records, and the marker must stay until they are removed.
     pub(crate) is_hidden_by_flush_all: bool,
-    /// Many of its keys are purged, and the next compaction removes their entries.
+    /// Many of its keys are purged, or deleted on a standalone node, and the next compaction removes their entries.
     pub(crate) has_many_purged: bool,
 }
 

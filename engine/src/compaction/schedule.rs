@@ -66,6 +66,7 @@ impl<D: Disk> Engine<D> {
         self.pacing.is_gentle = self.admission.has_clients() && !is_urgent;
         self.disk.set_gentle(self.pacing.is_gentle);
         self.maybe_force_log_flush();
+        self.follow_log_tail();
         self.clean_up_dropped_partitions();
         self.carry_tails();
         if self.compaction.is_none() {
@@ -207,6 +208,7 @@ impl<D: Disk> Engine<D> {
     fn set_states(&self) -> impl Iterator<Item = FileSetState> {
         let marker = self.flush_all.marker.map(|(clock, _)| clock);
         let (replayed_from, compacts_purged) = (self.wal.replayed_from(&[]), self.pacing.compacts_purged);
+        let droppable_below = self.droppable_below();
         let space = self.space_at_hand();
         let sets = self.partition_files.iter().filter(|(_, set)| set.may_compact());
         let sets = sets.filter(move |(_, set)| self.set_fits(set, space));
@@ -222,6 +224,7 @@ impl<D: Disk> Engine<D> {
             has_many_purged: compacts_purged
                 && (set.must_compact
                     || set.needs_rewrite
+                    || self.tombstones_to_drop(partition, set, droppable_below).is_some()
                     || has_enough_purged(partition, set) && !set.is_held(replayed_from)),
             // A record with siblings newer than the marker survives with its older siblings, so compact only once per
             // marker.
@@ -289,8 +292,10 @@ impl<D: Disk> Engine<D> {
     /// Begins to compact all files of the given partitions.
     pub(crate) fn begin_partition_compaction(&mut self, partitions: Vec<u16>) {
         let mut readers = VecDeque::new();
+        let droppable_below = self.droppable_below();
         for partition in &partitions {
             let set = self.partition_files.set_mut(*partition);
+            set.tombstones_dropped_below = droppable_below;
             set.flush_all_clock = self.flush_all.marker.map_or(Clock::ZERO, |(marker, _)| marker);
             set.had_to_compact = std::mem::take(&mut set.must_compact);
             // A partition without live records is not read.
