@@ -26,6 +26,9 @@ pub(crate) const DOUBTFUL_COMMIT_COPIED: Bug = Bug::new("doubtful-commit-copied"
 /// A partition is handed off with the chunks of a redo record that another core still needs.
 pub(crate) const REDO_CHUNKS_HANDED_OFF: Bug = Bug::new("redo-chunks-handed-off");
 
+/// A name from the beginning of a long record is not compared with its hash, so a listing returns a damaged one.
+pub(crate) const NAME_UNCHECKED: Bug = Bug::new("name-unchecked");
+
 /// The deliberate bugs of this crate that are no variants of `Mutation`.
 pub const DELIBERATE_BUGS: &[Bug] = &[
     VIEW_SAVES_NOTHING,
@@ -36,4 +39,5 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     SNAPSHOT_PASSES_CUT,
     DOUBTFUL_COMMIT_COPIED,
     REDO_CHUNKS_HANDED_OFF,
+    NAME_UNCHECKED,
 ];

@@ -71,7 +71,7 @@ pub use limits::Limits;
 pub use log::instance::Commit;
 pub use ordered::{KeyRange, NoIndex, OrderedState, OrderedStatus, RangeQuery};
 pub use partition_files::{parse_hints_name, parse_partition_name, partition_path};
-pub use read::{Description, Found, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
+pub use read::{Description, Found, NameRead, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
 pub use recovery::{Corruption, Progress, RecoveryReport, is_file_name, redo_records};
 pub use removals::{Removal, RemovalCause, Removals};
 pub use scrub::{DamagedPlace, ScrubStatus};

@@ -8,6 +8,7 @@
 pub(crate) mod cache;
 mod found;
 pub(crate) mod log_cache;
+mod names;
 mod objects;
 mod scan;
 
@@ -31,6 +32,7 @@ use crate::read::log_cache::LogCache;
 use crate::storage::file_use;
 
 pub use found::{Description, Found, ReadPlan, Record, ScanBatch, ScanEntry};
+pub use names::NameRead;
 pub use objects::ObjectFound;
 pub(crate) use objects::{expiries_in, siblings_of};
 
@@ -69,6 +71,8 @@ pub(crate) struct Reading<F> {
     began_us: u64,
     /// The store has removed the file, which only the view of a cut had kept.
     is_of_removed_file: bool,
+    /// The records of a [`NameRead`], with their tokens. The plan then spans all of them.
+    names: Vec<(ReadPlan, u64)>,
 }
 
 /// The caches of a store with files.
@@ -331,21 +335,33 @@ impl<D: Disk> Engine<D> {
         }
         let is_file_gone = self.file_use(plan.partition, plan.file) != Some(plan.file_use);
         let removed_file = if is_file_gone { self.views.kept_file(plan).cloned() } else { None };
-        let is_of_removed_file = removed_file.is_some();
-        let plan = if is_file_gone && !is_of_removed_file { self.current_plan(plan) } else { Some(plan.clone()) };
+        let plan = if is_file_gone && removed_file.is_none() { self.current_plan(plan) } else { Some(plan.clone()) };
         let Some(plan) = plan else {
             self.events.push_back(Event::Read { token, result: Err(ReadError::Gone) });
             return true;
         };
+        self.begin_read(plan, removed_file, token, Vec::new());
+        true
+    }
+
+    /// Reads from the plan's file, or from one that the store has removed, which comes with its length.
+    fn begin_read(
+        &mut self,
+        plan: ReadPlan,
+        removed_file: Option<(D::File, u64)>,
+        token: u64,
+        names: Vec<(ReadPlan, u64)>,
+    ) {
+        let is_of_removed_file = removed_file.is_some();
         let (file, bytes) = removed_file.unwrap_or_else(|| self.pin(&plan));
         let Range { start, end } = plan.blocks(bytes);
         let began_us = self.now_us;
         self.reading_bytes += plan.bytes;
-        let reading = Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us, is_of_removed_file };
+        let reading =
+            Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us, is_of_removed_file, names };
         let number = self.reads.insert(reading);
         self.counts.disk_reads += 1;
         self.read_part(number);
-        true
     }
 
     /// As [`Engine::file_to_read`]. Pins a log segment, so that it is not reused during the read.
@@ -409,10 +425,13 @@ impl<D: Disk> Engine<D> {
             assert_eq!(segment.sequence, reading.plan.file_use, "a segment is not used anew while it is read");
             segment.pins -= 1;
         }
+        let blocks = if reading.bytes.is_empty() { completion.buffer.as_slice() } else { &reading.bytes };
+        if !reading.names.is_empty() {
+            return self.end_name_read(&reading.names, completion.result.is_ok().then_some(blocks));
+        }
         let result = match completion.result {
             Err(error) => Err(ReadError::Disk(error)),
-            Ok(()) if reading.bytes.is_empty() => self.check(&reading.plan, completion.buffer.as_slice()),
-            Ok(()) => self.check(&reading.plan, &reading.bytes),
+            Ok(()) => self.check(&reading.plan, blocks),
         };
         if !reading.is_of_removed_file {
             self.note_read(&reading.plan, result.as_ref().err());

@@ -74,6 +74,12 @@ impl ReadPlan {
         (self.file, self.file_use)
     }
 
+    /// A key that sorts the plans of one partition by file, and in each file by offset.
+    #[must_use]
+    pub fn position(&self) -> (u16, u64) {
+        (self.file, self.offset)
+    }
+
     /// Whether both name the same record.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (self.file_and_use(), self.offset) == (other.file_and_use(), other.offset)
@@ -148,7 +154,8 @@ pub enum ScanEntry {
 
 impl ScanEntry {
     /// The size of its record, or a little more.
-    pub(crate) fn record_bytes(&self) -> usize {
+    #[must_use]
+    pub fn record_bytes(&self) -> usize {
         match self {
             Self::InMemory(record) => record.bytes.len(),
             Self::OnDisk(plan) => plan.record_bytes(),

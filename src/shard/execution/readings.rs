@@ -1,6 +1,6 @@
 //! The records that a core is reading from its disk, each with the work that waits for it.
 
-use annulus_engine::{Disk, Engine, ReadPlan, Removal};
+use annulus_engine::{Disk, Engine, NameRead, ReadPlan, Removal};
 
 use super::engine_key::Fetched;
 use super::request::Parked;
@@ -43,6 +43,23 @@ impl Readings {
         let has_started = engine.start_read(plan, u64::from(number));
         if !has_started {
             self.0.remove(number);
+        }
+        has_started
+    }
+
+    /// Starts a read of several names, each with its own reading. Returns false if too many reads are in flight.
+    pub(super) fn start_names<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        read: &NameRead,
+        readings: impl Iterator<Item = Reading>,
+    ) -> bool {
+        let tokens: Vec<u64> = readings.map(|reading| self.0.insert(reading).into()).collect();
+        let has_started = engine.start_name_read(read, &tokens);
+        if !has_started {
+            for token in tokens {
+                self.end(token);
+            }
         }
         has_started
     }

@@ -1,4 +1,4 @@
-//! SCAN, KEYS and RANDOMKEY on one core. They walk the index and read its records in parallel batches, because keys are
+//! SCAN, KEYS and RANDOMKEY on one core. They walk the index and read the names from its records (`window`), because keys are
 //! not held in memory. If a pattern begins with a prefix that has an ordered index, whole partitions come from there.
 //!
 //! A cursor is a partition and the upper bits of a key's hash, so it stays valid across writes and restarts. A key that
@@ -9,12 +9,13 @@
 //!
 //! Invariant: every cursor is greater than the one before, so every iteration ends.
 
+mod window;
+
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_engine::record::RecordRef;
-use annulus_engine::{Disk, Engine, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
+use annulus_engine::{Disk, Engine, KeyRange, RangeQuery, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value;
@@ -22,7 +23,7 @@ use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{Database, encode_object};
 
 use super::engine_key::Fetched;
-use super::readings::{Reading, Readings};
+use super::readings::Readings;
 use super::request::{Reply, ReplyTo, Request};
 use super::stored_intents::StoredIntents;
 use super::transaction::outcome_cache::OutcomeCache;
@@ -37,6 +38,10 @@ use crate::node::slot;
 use crate::node::view::coverage::{CursorForm, PartitionSet, Position};
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
+use window::{Window, WindowRead};
+
+/// KEYS collects the entries of so many bytes of records before it reads them.
+const WINDOW_BYTES_MAX: usize = 4 << 20;
 
 /// The parts of a core that a walk reads.
 pub(super) struct ListedStore<'a, D: Disk> {
@@ -62,7 +67,7 @@ impl<'a, D: Disk> ListedStore<'a, D> {
 pub struct Scans {
     walks: Slab<Scan>,
     /// Reads that wait because too many are in flight.
-    waiting_reads: VecDeque<(u32, usize, ReadPlan)>,
+    waiting_reads: VecDeque<(u32, WindowRead)>,
 }
 
 impl Scans {
@@ -178,9 +183,7 @@ struct Scan {
     /// RESP bulk strings found so far.
     found: Vec<u8>,
     found_count: usize,
-    /// Reads of this step.
-    records: Vec<Option<Rc<Record>>>,
-    missing: usize,
+    window: Window,
     /// Attempts of RANDOMKEY that found nothing.
     attempts: u32,
     /// Whether a record that cannot be read fails the walk, and whether one has.
@@ -226,8 +229,7 @@ impl Scan {
             partitions_left: limits::SCAN_PARTITIONS_MAX,
             found: Vec::new(),
             found_count: 0,
-            records: Vec::new(),
-            missing: 0,
+            window: Window::default(),
             attempts: 0,
             // With several replicas, another one lists the key. `PR 0` asks for whatever can be read.
             is_strict: core.cluster.view.copies == 1
@@ -262,6 +264,31 @@ impl Scan {
         }
     }
 
+    /// Whether it has used its budget, and pauses as soon as its cursor has advanced.
+    fn has_enough(&self) -> bool {
+        self.budget == 0 || self.looks_left == 0 || self.partitions_left == 0 || self.is_full()
+    }
+
+    /// Whether the names of its keys are not enough.
+    fn needs_values(&self) -> bool {
+        self.of_type.is_some() || self.kind == Kind::Names
+    }
+
+    /// Whether it takes further entries of its partition before it reads the window, so that more of them share a read.
+    fn widens_window(&self) -> bool {
+        let bytes_max = match self.kind {
+            Kind::Keys | Kind::CountSlot => WINDOW_BYTES_MAX,
+            Kind::Scan => limits::SCAN_STEP_BYTES,
+            Kind::RandomKey | Kind::SlotKeys(_) | Kind::Names => 0,
+        };
+        let is_inside_partition = self.position.hash != 0;
+        self.window.has_unread()
+            && self.window.bytes() < bytes_max
+            && is_inside_partition
+            && !self.needs_values()
+            && !self.has_enough()
+    }
+
     /// Walks over the one partition of a slot.
     fn walk_slot(&mut self, kind: Kind, request: &Request<'_>) {
         self.kind = kind;
@@ -273,9 +300,8 @@ impl Scan {
 
     /// Adds the matching keys among the loaded records to the reply.
     fn take_records(&mut self, now_ms: u64, outcomes: &OutcomeCache) {
-        assert_eq!(self.missing, 0, "the records of a step are taken together");
         let now_ms = if self.lists_expired { 0 } else { now_ms };
-        for record in std::mem::take(&mut self.records).into_iter().flatten() {
+        for record in self.window.take_records() {
             if self.kind == Kind::Names {
                 wire::put_hash(&mut self.found, record.view().hash());
                 put_varint(&mut self.found, record.view().total_bytes() as u64);
@@ -415,9 +441,8 @@ impl Scan {
             let entry = store.engine.random_entry(self.database, random, now_ms, is_listed);
             return (entry.map(|entry| vec![entry]), None);
         }
-        let has_enough = self.budget == 0 || self.looks_left == 0 || self.partitions_left == 0 || self.is_full();
         // A client that got the same cursor back would loop for ever.
-        if has_enough && self.position.floor(self.form()) > self.began {
+        if self.has_enough() && self.position.floor(self.form()) > self.began {
             let position = self.position;
             return (None, (position.partition < self.end).then_some(position));
         }
@@ -462,7 +487,7 @@ impl Scan {
     }
 
     fn write_reply(self, core: &Core, next: Option<Position>, out: &mut Vec<u8>) {
-        assert_eq!(self.missing, 0, "a walk ends when all that it reads has come");
+        assert_eq!(self.window.bytes(), 0, "a walk ends when it has looked at all its entries");
         match self.kind {
             _ if self.has_failed => {
                 let node = core.cluster.view.own;
@@ -537,23 +562,20 @@ impl Scans {
         let scan = self.walks.get_mut(number);
         loop {
             for entry in entries {
-                match entry {
-                    ScanEntry::InMemory(record) => scan.records.push(Some(record)),
-                    ScanEntry::OnDisk(plan) => {
-                        let place = scan.records.len();
-                        scan.records.push(None);
-                        scan.missing += 1;
-                        // A walk waits for room, so that no key is left out.
-                        if !store.readings.start(store.engine, &plan, Reading::Scan { scan: number, place }) {
-                            self.waiting_reads.push_back((number, place, plan));
-                        }
+                scan.window.add(entry, scan.needs_values());
+            }
+            if !scan.widens_window() {
+                for read in scan.window.next_reads() {
+                    // A walk waits for room, so that no key is left out.
+                    if !read.start(number, store.engine, store.readings) {
+                        self.waiting_reads.push_back((number, read));
                     }
                 }
+                if scan.window.is_reading() {
+                    return Reply::Later;
+                }
+                scan.take_records(core.now.unix_ms, store.outcomes);
             }
-            if scan.missing > 0 {
-                return Reply::Later;
-            }
-            scan.take_records(core.now.unix_ms, store.outcomes);
             let (next_entries, next) = scan.next_entries(core, store);
             let Some(next_entries) = next_entries else {
                 self.walks.remove(number).write_reply(core, next, out);
@@ -567,8 +589,8 @@ impl Scans {
     /// Starts the reads that waited because too many were in flight.
     #[inline]
     pub(super) fn retry_reads<D: Disk>(&mut self, engine: &mut Engine<D>, readings: &mut Readings) {
-        while let Some(&(scan, place, ref plan)) = self.waiting_reads.front()
-            && readings.start(engine, plan, Reading::Scan { scan, place })
+        while let Some((scan, read)) = self.waiting_reads.front()
+            && read.start(*scan, engine, readings)
         {
             self.waiting_reads.pop_front();
         }
@@ -577,15 +599,13 @@ impl Scans {
     /// Takes a record that was read from disk. Returns the destination of the walk's reply if it can take its next step.
     pub(super) fn on_read(&mut self, core: &Core, number: u32, place: usize, result: &Fetched) -> Option<ReplyTo> {
         let scan = self.walks.get_mut(number);
-        match result {
-            Ok(record) => scan.records[place] = Some(Rc::clone(record)),
-            Err(_) if scan.is_strict && !scan.lists_expired => scan.has_failed = true,
-            Err(error) => {
+        match scan.window.on_read(place, result) {
+            None => {}
+            Some(_) if scan.is_strict && !scan.lists_expired => scan.has_failed = true,
+            Some(error) => {
                 tracing::warn!(core = core.number, %error, "a key was left out of a scan: its record cannot be read");
             }
         }
-        assert!(scan.missing > 0, "a record that came was missing");
-        scan.missing -= 1;
-        (scan.missing == 0).then_some(scan.to)
+        (!scan.window.is_reading()).then_some(scan.to)
     }
 }

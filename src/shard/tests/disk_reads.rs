@@ -164,3 +164,26 @@ fn only_a_hash_with_field_expiries_is_read_for_its_ttl() {
         assert_eq!(cluster.cores[0].shard.engine().statistics().counts.disk_reads - before, reads, "{write}");
     }
 }
+
+#[test]
+fn listings_read_names_and_not_values() {
+    let mut cluster = Cluster::new(1, 0);
+    let client = cluster.connect(0);
+    let read_by = |cluster: &mut Cluster, command: &str, keys: usize| {
+        let read_bytes =
+            |cluster: &Cluster| cluster.cores[0].shard.execution.engine().statistics().counts.disk_read_bytes;
+        let before = read_bytes(cluster);
+        assert_eq!(cluster.ask(client, command)[0].matches("{k}").count(), keys, "{command}");
+        read_bytes(cluster) - before
+    };
+    let long = "v".repeat(60_000);
+    cluster.ask(client, &format!("SET {{k}}string {long}; RPUSH {{k}}list {}", "element ".repeat(6000).trim_end()));
+    for (command, keys) in [("KEYS *", 2), ("SCAN 0 COUNT 1000", 2), ("RANDOMKEY", 1)] {
+        assert!(read_by(&mut cluster, command, keys) <= keys as u64 * 8192, "{command}");
+    }
+    read_by(&mut cluster, "SCAN 0 COUNT 1000 TYPE list", 1);
+    let commands: String = (0..300).map(|key| format!("SET {{k}}{key} {};", &long[..1000])).collect();
+    cluster.ask(client, &format!("{commands} SET {{k}}{} 1", &long[..9000]));
+    let bytes = read_by(&mut cluster, "KEYS *", 303);
+    assert!(bytes < 450_000, "{bytes} bytes for 300 short records");
+}
