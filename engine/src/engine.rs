@@ -133,13 +133,16 @@ pub struct Engine<D: Disk> {
     pub(crate) counts: Counts,
     /// Memory that the core uses outside the store. It counts against the same limit.
     pub(crate) outside_bytes: usize,
+    /// See [`Engine::set_upcoming_bytes`].
+    upcoming_bytes: usize,
     pub(crate) recovery: Recovery,
 }
 
 impl<D: Disk> Engine<D> {
     /// An empty store; recovery fills it.
-    pub(crate) fn empty(disk: D, config: Config) -> Self {
+    pub(crate) fn empty(disk: D, mut config: Config) -> Self {
         config.limits.assert_valid();
+        config.limits.fit_log_queue(config.memory_bytes);
         assert!(!config.partitions.is_empty(), "a core owns a partition");
         assert!(config.core < config.cores, "cores are numbered from 0");
         let cache_bytes = if config.durability == Durability::Memory { 0 } else { config.cache_bytes };
@@ -182,6 +185,7 @@ impl<D: Disk> Engine<D> {
             closing: false,
             counts: Counts::default(),
             outside_bytes: 0,
+            upcoming_bytes: 0,
             recovery: Recovery::default(),
             partitions,
             config,
@@ -377,20 +381,32 @@ impl<D: Disk> Engine<D> {
         self.outside_bytes
     }
 
+    /// Sets the memory of the writes that the core has yet to pass to the store. Like the store's own queue it counts against
+    /// the limit, but causes no refusal.
+    pub fn set_upcoming_bytes(&mut self, bytes: usize) {
+        self.upcoming_bytes = bytes;
+    }
+
     /// Memory that counts against the limit.
     pub fn memory_bytes(&self) -> usize {
+        self.lasting_bytes()
+            + self.upcoming_bytes
+            + self.pending.table.bytes()
+            + self.wal.memory_bytes()
+            + self.pacing.memory_bytes
+    }
+
+    /// The part of that memory which does not come free when the writes and the compaction in progress have ended.
+    pub(crate) fn lasting_bytes(&self) -> usize {
         self.outside_bytes
             + self.keydir.memory_bytes()
             + self.ordered.memory_bytes()
             + self.caches.capacity_bytes()
             + self.memory_store.bytes()
-            + self.pending.table.bytes()
             + self.waiting_merges.bytes()
             + self.redo.unstored_bytes
-            + self.pacing.memory_bytes
             + self.received.memory_bytes()
             + self.scrub.memory_bytes()
-            + self.wal.memory_bytes()
     }
 
     /// Figures for INFO and the metrics.

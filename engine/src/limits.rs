@@ -4,6 +4,11 @@ use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
 use crate::format::record::{RECORD_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::format::segment::SEGMENT_HEADER_BYTES;
 
+/// The queued frames of a log instance may take this share of a core's memory limit. Their records take as much again.
+const QUEUE_MEMORY_SHARE: usize = 32;
+/// Under any memory limit, so many frames may be queued.
+const QUEUED_FRAMES_MIN: usize = 4;
+
 /// Sizes and counts of one core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
@@ -21,7 +26,7 @@ pub struct Limits {
     pub frame_bytes_eager: usize,
     /// Bytes of queued frames per log instance before writers stall.
     pub waiting_bytes_max: usize,
-    /// Queued frames per log instance.
+    /// Queued frames per log instance. A core with little memory has fewer.
     pub waiting_frames_max: usize,
     /// Size limit of the log cache, which holds the newest bytes of the log. It also gets at most half of the cache
     /// memory.
@@ -166,6 +171,12 @@ impl Limits {
         assert!(self.scrub_cycle_s > 0 && self.scrub_rate_max > 0 && self.scrub_judge_entries > 0);
         let longest = self.partition_file_bytes_max + (self.record_bytes_max() + BLOCK_BYTES) as u64;
         assert!(longest < crate::index::Place::FILE_BYTES_MAX, "places name every record of a file");
+    }
+
+    /// Shortens the log's queue for a core with this memory limit, so that writers stall before it takes much of that.
+    pub(crate) fn fit_log_queue(&mut self, memory_bytes: usize) {
+        let fitting = memory_bytes / QUEUE_MEMORY_SHARE / self.frame_bytes_max;
+        self.waiting_frames_max = self.waiting_frames_max.min(fitting.max(QUEUED_FRAMES_MIN));
     }
 
     /// The longest value, or encoded set of siblings, that can be stored with any key and context.

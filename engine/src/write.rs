@@ -278,7 +278,7 @@ impl<D: Disk> Engine<D> {
     /// Checks the memory limit for a small request that grows a value by `bytes`. Other writes to existing keys are
     /// exempt from the limit, and a cache makes room when it writes.
     pub fn check_may_grow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        if self.is_memory() && !self.evicts() && self.memory_bytes() + bytes > self.config.memory_bytes {
+        if self.is_memory() && !self.evicts() && self.lasting_bytes() + bytes > self.config.memory_bytes {
             self.counts.refused_memory += 1;
             return Err(Refusal::OutOfMemory);
         }

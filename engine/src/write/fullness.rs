@@ -32,11 +32,11 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether the memory limit refuses growth. A compaction's memory does not count here. It is freed soon, and data could
-    /// grow to the limit between two compactions anyway.
+    /// Whether the memory limit refuses growth. Queued writes and a compaction do not count here. Their memory is bounded
+    /// and comes free soon, and data could grow to the limit in their pauses anyway.
     #[inline]
     pub(crate) fn is_out_of_memory(&self) -> bool {
-        self.memory_bytes() - self.pacing.memory_bytes > self.config.memory_bytes && !self.can_evict()
+        self.lasting_bytes() > self.config.memory_bytes && !self.can_evict()
     }
 
     /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key without end, which

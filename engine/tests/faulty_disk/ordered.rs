@@ -208,7 +208,10 @@ fn at_the_memory_limit_automatic_indexes_go_and_builds_wait() {
     build(&mut node);
     let (engine, now_ms) = (&mut node.cores[0], node.now_ms);
     // The limit is exceeded only with the index.
-    engine.set_outside_bytes((64 << 20) - engine.memory_bytes() + 1);
+    engine.set_outside_bytes((64 << 20) - engine.memory_bytes());
+    while engine.fullness().is_none() {
+        engine.set_outside_bytes(engine.outside_bytes() + 16);
+    }
     let key = engine.key(b"new", 0);
     assert_eq!(engine.put(&key, b"v", 0, now_ms), Err(Refusal::OutOfMemory));
     engine.set_keyspaces(table([(keyspace("a:"), Index::Hash)]));
