@@ -140,6 +140,13 @@ impl WriteFacts {
         let absent_from_ms = if write.value.is_some() { write.expires_at_ms } else { OwnWrite::DELETED };
         Self { value_bytes: write.value_bytes(), absent_from_ms }
     }
+
+    /// Those of a round's read, for commands of so many bytes. The write follows without asking for room, so the read takes
+    /// that room, and as much again for the commands. One round leaves most of it to others, because it may wait for a lease.
+    pub(super) fn expected(command_bytes: usize) -> Self {
+        let value_bytes = (2 * command_bytes).min(limits::REPLICATED_VALUE_BYTES_MAX / 4);
+        Self { value_bytes, absent_from_ms: 0 }
+    }
 }
 
 /// One core's requests in flight in the protocol.

@@ -78,6 +78,8 @@ use crate::shard::jobs::Sender;
 
 /// Maximum number of keys whose acceptor state is prefetched before their rounds begin.
 const PREFETCHED_MAX: usize = 256;
+/// A command of this size counts against the bytes in flight from its round's read on.
+const LONG_COMMAND_BYTES: usize = 1024;
 /// The timeout of one attempt while no majority is reachable. Commands that need no majority run between attempts.
 const TRY_WITHOUT_MAJORITY_US: u64 = 20_000;
 
@@ -333,7 +335,10 @@ impl<D: Disk> Execution<D> {
 
     fn read_round(&mut self, core: &Core, mut round: Round, deadline_us: u64) {
         let target = round.tasks[0].target();
-        let token = self.operations.begin_round(core, target, WriteFacts::default());
+        // The window's count bounds the memory of short commands.
+        let commands = round.tasks.iter().filter_map(Task::command);
+        let long_bytes = commands.map(Parked::bytes).filter(|bytes| *bytes >= LONG_COMMAND_BYTES).sum();
+        let token = self.operations.begin_round(core, target, WriteFacts::expected(long_bytes));
         round.own = self.own_writes.last_unflushed(core, target.options.client, round.hash);
         round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
         let awaited =
