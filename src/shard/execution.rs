@@ -312,10 +312,11 @@ impl<D: Disk> Execution<D> {
         !self.stalled.is_empty() && !self.operations.uses_reserve
     }
 
-    /// Whether commands that have waited for their key now wait for the admission window. They get its room first.
+    /// Whether new input waits for earlier work. Commands that have waited for their key get the room in the admission window
+    /// first, and checkpoints must free their memory.
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
-        self.queues.ready_count() > 0 && !self.has_room()
+        self.queues.ready_count() > 0 && !self.has_room() || self.trees.has_backlog()
     }
 
     /// Lets commands overtake the stalled ones and use the reserve, until [`Execution::close_reserve`] or until one

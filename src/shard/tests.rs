@@ -23,6 +23,7 @@ mod jobs;
 mod keyspaces;
 mod large;
 mod large_collections;
+mod medium_collections;
 mod messages;
 mod moved;
 mod nodes;

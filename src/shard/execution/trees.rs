@@ -112,7 +112,7 @@ impl Trees {
         Self {
             cache: TreeCache::new(&core.node.page_budget, core.number, seed),
             loaded_bytes_max: (core.node.memory_budget.command_bytes_max() / LOADED_SHARE).min(LOADED_BYTES_MAX),
-            checkpoints: Checkpoints::default(),
+            checkpoints: Checkpoints::new(core),
             fetches: KeyMap::default(),
             range_checks: VecDeque::new(),
             held_rounds: BTreeMap::new(),
@@ -141,6 +141,12 @@ impl Trees {
             || self.long_replies.front().is_some_and(|first| first.after.is_none())
             || self.records.has_due()
             || self.cache.is_over_budget()
+    }
+
+    /// Whether the clients' input should wait until some checkpoints have ended.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.checkpoints.backlog.is_over_budget()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -190,6 +196,7 @@ impl<D: Disk> Execution<D> {
         self.trees.cache.tick(core.now_us(), core.node.page_budget.limit_of(core.number));
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.trees.tick_checkpoints(core, self.store.engine(), &mut self.tasks);
+        self.store.engine_mut().set_upcoming_bytes(self.trees.checkpoints.memory_bytes());
         self.renew_held_rounds(core);
         self.tick_sweeper(core);
         self.tick_audits(core);

@@ -137,7 +137,8 @@ impl TreeCache {
         self.put(hash, open);
     }
 
-    /// Unloads some pages if the cache is over its budget.
+    /// Unloads some pages if the cache is over its budget. Call it before each tree that is opened or built, because one
+    /// event-loop iteration may add more trees than a step removes.
     pub(super) fn shrink(&mut self) {
         // Long reads may add more than a step in each event-loop iteration.
         let step_bytes = STEP_BYTES.max(self.idle_bytes.saturating_sub(self.budget_bytes) / 2);

@@ -7,16 +7,22 @@
 //! Every root holds the sealed segments again, so each writer stores its own at once, beside any write-back. Its next root
 //! drops them. A segment that stays in the root is stored by the other writers.
 //!
+//! A new tree of medium size gets no checkpoint until further writes have changed it. Its root has all its elements, so a
+//! collection that is written once is stored once. After a checkpoint the root repeats the pages, until a client or `idle`
+//! writes it again.
+//!
 //! Invariant: a checkpoint that fails, is late or is repeated does no harm.
 
+mod backlog;
+mod idle;
 mod running;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Disk, Engine, Key};
+use annulus_engine::Key;
 use annulus_object::Clock;
 use annulus_object::value::tree::{self, PageId, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack};
 use annulus_object::value::{self, Receipts};
@@ -25,8 +31,7 @@ use super::Trees;
 use crate::commands::paged::OpenTree;
 use crate::shard::core::Core;
 use crate::shard::execution::owned_key::OwnedKey;
-use crate::shard::execution::task::TaskKind;
-use crate::shard::execution::task_queues::TaskQueues;
+use backlog::Backlog;
 pub(in crate::shard::execution) use running::PendingCheckpoint;
 use running::{Plan, Running};
 
@@ -34,8 +39,9 @@ use running::{Plan, Running};
 pub(super) const IDLE_US: u64 = 1_000_000;
 /// After this time the first replica drains a long redo log. Each further node waits as long again.
 pub(super) const DRAIN_US: u64 = 4_000_000;
-/// The state of a tree without writes is dropped after this time.
-const KEPT_US: u64 = 10_000_000;
+/// A new tree may stay without pages for so many commits, of which its first write makes two. The next two writes each store
+/// all elements again, which costs about as much as a checkpoint and a shorter root.
+const PAGELESS_COMMITS_MAX: u64 = 4;
 /// A node leaves the checkpoints to one that ranks before it for so many of its own writes.
 const YIELDING_WRITES: u8 = 4;
 /// The most checkpoints of a tree that run at once. One of them may write pages back.
@@ -101,6 +107,8 @@ struct TreeState {
     is_draining: bool,
     /// How long after its last use the key gets a write that shortens its log; `None` while one is under way.
     delay_us: Option<u64>,
+    /// That write is needless once this core's copy of the key has another clock.
+    found_clock: Option<Clock>,
     /// The owner's rounds wait for a running checkpoint.
     is_awaited: bool,
     used_us: u64,
@@ -122,6 +130,7 @@ impl TreeState {
     fn note_root(&mut self, tree: &Tree, writer: Writer, now_us: u64) {
         self.note_version(tree.root_id().version, now_us);
         self.used_us = now_us;
+        self.found_clock = None;
         self.yielding_writes = match writer {
             Writer::Background => 0,
             Writer::First(_) => self.yielding_writes.saturating_sub(1),
@@ -182,7 +191,9 @@ impl TreeState {
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     trees: BTreeMap<TreeId, TreeState>,
-    running_bytes: usize,
+    pub(super) backlog: Backlog,
+    /// The keys that are due for a write which shortens their root.
+    idle: VecDeque<OwnedKey>,
     /// Counts the checkpoints that have begun.
     begun: u64,
     /// See [`log_bytes_max`]. Each root's write brings it up to date.
@@ -193,6 +204,17 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
+    pub(super) fn new(core: &Core) -> Self {
+        Self { backlog: Backlog::new(core), ..Self::default() }
+    }
+
+    /// An estimate of its memory. A map's nodes are about half full.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.backlog.bytes()
+            + 2 * self.trees.len() * size_of::<TreeState>()
+            + self.idle.capacity() * size_of::<OwnedKey>()
+    }
+
     fn state_of(&mut self, owner: &Key<'_>, tree: TreeId) -> &mut TreeState {
         self.trees.entry(tree).or_insert_with(|| TreeState {
             owner: OwnedKey::of(owner),
@@ -207,6 +229,7 @@ impl Checkpoints {
             segments: 0,
             is_draining: false,
             delay_us: None,
+            found_clock: None,
             is_awaited: false,
             used_us: self.now_us,
         })
@@ -219,6 +242,7 @@ impl Checkpoints {
         if root.version > state.version {
             state.note_version(root.version, now_us);
             state.delay_us = Some(delay_us);
+            state.found_clock = None;
             state.used_us = now_us;
         }
     }
@@ -249,6 +273,15 @@ fn log_bytes_max(core: &Core) -> usize {
     if is_readable { core.runtime.redo_log_bytes as usize } else { 0 }
 }
 
+/// Whether a tree stays without pages for now. The sweeper finds expired fields only through an anchor, which comes with pages.
+#[inline]
+fn stays_in_root(open: &OpenTree) -> bool {
+    let changed_bytes = open.tree.bytes_after_first_commit(PAGELESS_COMMITS_MAX);
+    changed_bytes.is_some_and(|bytes| bytes < open.paging.checkpoint_bytes())
+        && !open.has_large_root()
+        && open.tree.expiring_fields() == 0
+}
+
 impl Trees {
     /// Commits a tree's edits and encodes its root.
     pub(super) fn encode_root(
@@ -267,25 +300,20 @@ impl Trees {
             open.commit_anyway();
             open.tree.seal_log(open.paging.checkpoint_bytes());
         }
+        let stored = open.tree.encode_root();
+        open.root_bytes = stored.len();
+        if writer != Writer::Background && stays_in_root(open) {
+            return RootWrite { stored, checkpoint: None };
+        }
+        let is_long = tree::has_long_log(&stored);
+        let is_postponed = writer != Writer::Background && !is_long && self.checkpoints.backlog.is_full();
         let now_us = self.checkpoints.now_us;
         let state = self.checkpoints.state_of(owner, open.tree.id());
         // That writer shortens the log, or else the sweeper.
         let has_later_writer =
             writer == Writer::Background && (1..open.tree.root_id().version).contains(&state.version);
         state.note_root(&open.tree, writer, now_us);
-        let stored = open.tree.encode_root();
-        open.root_bytes = stored.len();
-        let is_long = tree::has_long_log(&stored);
         let is_draining = is_long && state.is_draining;
-        state.delay_us = if is_draining {
-            Some(0)
-        } else if open.has_large_root() {
-            Some(IDLE_US)
-        } else if is_long && !has_later_writer {
-            Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64)
-        } else {
-            None
-        };
         let write_back = if state.yielding_writes > 0 || self.throttle.is_requested(owner.hash) {
             WriteBack::Deferred
         } else if is_draining {
@@ -293,7 +321,21 @@ impl Trees {
         } else {
             WriteBack::Paced
         };
-        let pages = state.plan_write_back(open, writer, write_back);
+        let pages = if is_postponed { None } else { state.plan_write_back(open, writer, write_back) };
+        let needs_next_root = pages.is_some()
+            || state.is_writing_back()
+            || is_postponed && open.tree.is_checkpoint_due(open.paging.checkpoint_bytes());
+        state.delay_us = if is_draining {
+            Some(0)
+        } else if open.has_large_root() {
+            Some(IDLE_US)
+        } else if has_later_writer {
+            None
+        } else if is_long {
+            Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64)
+        } else {
+            needs_next_root.then_some(IDLE_US)
+        };
         // An overlong log gets no segment without a write-back. The root then fills up, and its writers wait (rule L5).
         let is_overlong = open.tree.is_log_overlong();
         let stores_segments = pages.as_ref().map_or(!is_overlong, |(_, progress)| !progress.is_sharp());
@@ -307,7 +349,7 @@ impl Trees {
     /// The memory of the running checkpoints: their pages are also in the redo log and in the engine's buffers.
     #[inline]
     pub(in crate::shard) fn checkpoint_bytes(&self) -> usize {
-        3 * self.checkpoints.running_bytes
+        3 * self.checkpoints.backlog.bytes()
     }
 
     /// Whether a checkpoint of a tree is running on this core.
@@ -319,30 +361,5 @@ impl Trees {
     pub(in crate::shard::execution) fn await_checkpoint(&mut self, tree: TreeId) {
         assert!(self.is_checkpointing(tree), "only the end of a checkpoint wakes the round");
         self.checkpoints.trees.entry(tree).and_modify(|state| state.is_awaited = true);
-    }
-
-    /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
-    pub(super) fn tick_checkpoints<D: Disk>(&mut self, core: &Core, engine: &Engine<D>, tasks: &mut TaskQueues) {
-        let checkpoints = &mut self.checkpoints;
-        let now_us = core.now_us();
-        let mut idle = Vec::new();
-        checkpoints.now_us = now_us;
-        if now_us < checkpoints.looked_us + IDLE_US / 4 {
-            return;
-        }
-        checkpoints.looked_us = now_us;
-        checkpoints.trees.retain(|_, state| {
-            let idle_us = if state.running.is_empty() { now_us - state.used_us } else { 0 };
-            if state.delay_us.take_if(|delay_us| idle_us > *delay_us).is_some() {
-                idle.push(state.owner.clone());
-                state.used_us = now_us;
-                return true;
-            }
-            idle_us < KEPT_US || state.delay_us.is_some()
-        });
-        for owner in idle {
-            tasks.propose_task(core, owner.borrow(), TaskKind::Checkpoint, None);
-        }
-        self.renew_anchors(core, engine);
     }
 }

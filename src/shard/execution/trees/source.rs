@@ -112,6 +112,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             NewValue::Tree(_) => assert!(self.is_current, "a command has edited the tree"),
             NewValue::Collection(packed) if packed.len() > self.paging.packed_bytes_max() => {
                 self.trees.has_written_much = true;
+                self.trees.cache.shrink();
                 self.open = Some(
                     self.pagination()?.paginate(change, || self.new_id(&core.cluster, core.now.unix_ms, value_dot))?,
                 );
@@ -225,6 +226,7 @@ fn open_root(
             open
         }
         None => {
+            trees.cache.shrink();
             let tree = Tree::open(stored, |of_type| paging.sizes(of_type)).map_err(|_| UNREADABLE)?;
             Box::new(OpenTree::new(tree, paging, trees.cache.next_random()))
         }

@@ -231,6 +231,19 @@ impl Tree {
         }
     }
 
+    /// The bytes that the later commits have added to the log, if the root still holds the first commit, and so needs no stored
+    /// page. `None` also if the tree has had more than `commits_max`.
+    #[inline]
+    #[must_use]
+    pub fn bytes_after_first_commit(&self, commits_max: u64) -> Option<usize> {
+        let commits = |version: TreeVersion| (version >> 32) as u64;
+        if commits(self.version) > commits_max || self.log.has_segments() {
+            return None;
+        }
+        let first = self.oldest_patch().filter(|oldest| commits(*oldest) == 1)?;
+        Some(self.log.commits_after(first).flat_map(Commit::patches).map(|patch| patch.root_bytes()).sum())
+    }
+
     /// Whether the root holds a segment, or so many bytes that a sharp checkpoint would remove.
     #[must_use]
     pub fn is_checkpoint_due(&self, bytes_min: usize) -> bool {

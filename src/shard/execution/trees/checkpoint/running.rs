@@ -156,7 +156,7 @@ impl Trees {
             let Some(plan) = plan else { continue };
             self.checkpoints.begun += 1;
             let running = Running::new(self.checkpoints.begun, plan, writes_back, root, core.now_us());
-            self.checkpoints.running_bytes += running.bytes;
+            self.checkpoints.backlog.add(running.bytes);
             let may_be_delayed = commit.is_none() && running.progress.overwrites_pages();
             if !may_be_delayed || !self.throttle.delay(core, owner.hash, running.id) {
                 self.records.await_commit(commit, Requester::Checkpoint(running.id));
@@ -237,7 +237,7 @@ impl Trees {
         } else {
             state.progress.add(progress);
         }
-        self.checkpoints.running_bytes -= bytes;
+        self.checkpoints.backlog.remove(bytes);
         state.used_us = core.now_us();
         if std::mem::take(&mut state.is_awaited) {
             tasks.retry(state.owner.hash, Default::default());

@@ -101,6 +101,15 @@ async fn tend<D: Disk>(io: &ExecutionIo<D>, sweep: &mut Sweep, object: &ReadObje
         let owner = sweep.owner.clone();
         io.with(move |execution, _| execution.trees.checkpoints.note_long_log(&owner.borrow(), root, DRAIN_US)).await;
     }
+    if let Some((stored, clock)) = stored.zip(clock)
+        && !object.has_hidden_values()
+    {
+        let (owner, tree, stored) = (sweep.owner.clone(), sweep.tree, stored.to_vec());
+        io.with(move |execution, core| {
+            execution.trees.checkpoints.note_stored_root(core, &owner.borrow(), (tree, &stored), clock);
+        })
+        .await;
+    }
     let live = sweep.clone();
     if io.with(move |_, core| live.has_expired_fields(core)).await {
         io.run_task(sweep.owner.clone(), TaskKind::ExpireFields).await;
