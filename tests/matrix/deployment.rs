@@ -33,20 +33,28 @@ pub(crate) struct Deployment {
 impl Deployment {
     /// Starts warm, empty nodes that can be brought into the condition.
     pub(crate) fn start(settings: Settings, topology: Topology, condition: Condition) -> Self {
-        let directory = Directory::new("matrix");
         let cores: &[usize] = match topology {
             Topology::OneCore => &[1],
             Topology::TwoCores => &[2],
             Topology::ThreeNodes => &[2, 1, 1],
         };
-        let ports: Vec<u16> = cores.iter().map(|_| free_ports()).collect();
-        let mut configuration = format!(
-            "partitions = 4\nannounce = 'node'\nunpinned = true\ndeadline = '5s'\n\
-             page-size = {}\nproto-max-bulk-len = {}\n",
+        let settings = format!(
+            "deadline = '5s'\npage-size = {}\nproto-max-bulk-len = {}\n",
             settings.page_bytes(),
             settings.argument_bytes(),
         );
-        if topology == Topology::ThreeNodes {
+        let (durability, core_bytes) =
+            if condition == Condition::Full { ("memory", FULL_CORE_BYTES) } else { ("sync", CORE_BYTES) };
+        Self::with_settings(cores, &settings, durability, core_bytes)
+    }
+
+    /// Starts one node or three, each with so many cores. The settings are lines of a configuration file.
+    pub(crate) fn with_settings(cores: &[usize], settings: &str, durability: &'static str, core_bytes: usize) -> Self {
+        let directory = Directory::new("matrix");
+        let is_cluster = cores.len() > 1;
+        let ports: Vec<u16> = cores.iter().map(|_| free_ports()).collect();
+        let mut configuration = format!("partitions = 4\nannounce = 'node'\nunpinned = true\n{settings}");
+        if is_cluster {
             let secret = directory.path().join("secret");
             std::fs::write(&secret, "a secret that only these nodes know").expect("the secret can be written");
             std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).expect("the file is ours");
@@ -56,13 +64,11 @@ impl Deployment {
             // Unoptimised ciphers would take most of the time.
             configuration += "peer-encryption = 'off'\n";
         }
-        let (durability, core_bytes) =
-            if condition == Condition::Full { ("memory", FULL_CORE_BYTES) } else { ("sync", CORE_BYTES) };
         let mut options = Vec::new();
         for (&cores, port) in cores.iter().zip(ports) {
             let cores = cores.min(support::processors());
             let mut text = format!("{configuration}memory-limit = {}\n", cores * core_bytes);
-            if topology == Topology::ThreeNodes {
+            if is_cluster {
                 text += &format!("peer-listen = '127.0.0.1:{}'\n", peer_port(port));
             }
             let file = directory.path().join(format!("{port}.toml"));

@@ -7,6 +7,7 @@ mod cell;
 mod deployment;
 mod differences;
 mod fixture;
+mod largest;
 mod limits;
 mod oracle;
 mod plan;
