@@ -98,7 +98,19 @@ pub(crate) const PAUSES_ARE_UNLIMITED: Bug = Bug::new("pauses-are-unlimited");
 /// Watched keys are read again only at ticks, so a core that has many loses track of them.
 pub(crate) const REREADS_WAIT_FOR_TICK: Bug = Bug::new("rereads-wait-for-tick");
 
+/// The sweeper of a standalone node frees the pages that a RENAME has copied, before their root is written.
+pub(crate) const DUPLICATE_SWEPT: Bug = Bug::new("duplicate-swept");
+
+/// A RENAME copies pages without a lease on its destination, so the sweeper's fence neither waits for it nor fails it.
+pub(crate) const DUPLICATE_WITHOUT_LEASE: Bug = Bug::new("duplicate-without-lease");
+
+/// The root that a RENAME writes is younger than its pages, so a FLUSHALL in between removes only those.
+pub(crate) const DUPLICATE_BORN_AT_COMMIT: Bug = Bug::new("duplicate-born-at-commit");
+
 const ALL: &[Bug] = &[
+    DUPLICATE_SWEPT,
+    DUPLICATE_WITHOUT_LEASE,
+    DUPLICATE_BORN_AT_COMMIT,
     OPTIMISTIC_LOCK_NOT_CHECKED,
     READS_VALIDATED_BEFORE_INTENTS,
     WRITES_NOT_VALIDATED,

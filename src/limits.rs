@@ -123,7 +123,8 @@ pub(crate) const BATCH_KEYS_MAX: usize = 10_000;
 pub(crate) const LEASES_MAX: usize = 24 << 10;
 /// The memory that a transaction takes for each of its keys, beside the name and a value of 1 KiB or more.
 pub(crate) const TRANSACTION_KEY_BYTES: usize = 3 << 10;
-/// A transaction may write values of so many bytes without reserving memory for them. COPY and RENAME move no more.
+/// A transaction may write values of so many bytes without reserving memory for them. COPY and RENAME move no more of a
+/// collection that has no pages.
 pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;
 /// Bytes of the changes, or of the replies, at which a batch takes no further transaction.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;

@@ -81,7 +81,8 @@ impl Source for DetachedKey {
     }
 
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
-        if self.is_unreadable {
+        // A RENAME may have replaced the root that does not open.
+        if self.is_unreadable && self.tree.is_none() {
             return Err(UNREADABLE.into());
         }
         let tree = self.tree.as_ref().map(|open| Content::Tree(&open.tree));
@@ -98,7 +99,6 @@ impl Source for DetachedKey {
 
     /// Only the redo log is at hand.
     fn load_pages(&mut self, Missing(pages): Missing) {
-        let open = self.tree().expect("only an open tree lacks pages");
-        open.load_pages(&pages, |open, id| open.tree.supply(id, None).is_ok());
+        self.tree().expect("only an open tree lacks pages").load_pages_from_log(&pages);
     }
 }

@@ -134,7 +134,8 @@ impl Call<'_> {
             return;
         }
         let is_deleted = matches!(self.key.change(), Change::Delete | Change::SetAndDelete);
-        let exists = matches!(self.key.change(), Change::Expiry(_)) || !matches!(self.key.content(), Ok(None));
+        let is_kept = matches!(self.key.change(), Change::Expiry(_)) || self.key.change().is_of_tree();
+        let exists = is_kept || !matches!(self.key.content(), Ok(None));
         // HSETEX with an expiry in the past creates a key, and empties it.
         let is_created = !existed && (exists || self.row.name == "hsetex");
         // Redis deletes the destination of these commands before it writes.

@@ -271,6 +271,13 @@ impl OpenTree {
         self.added_bytes = 0;
     }
 
+    /// Replaces the edits since the last commit by those of a tree with the same pages.
+    pub(crate) fn take_edits_from(&mut self, other: &Self) {
+        self.tree.take_edits_from(&other.tree);
+        // It has copied whole pages, which count against the transaction's limits too.
+        self.added_bytes = other.added_bytes.max(other.tree.edited_bytes());
+    }
+
     /// Stops unless the pages of some ranks are loaded. A fetch checks a long range in steps. If the root changes meanwhile,
     /// the range is checked at once, so that writes through other nodes cannot starve the reader.
     pub(super) fn check_loaded(&mut self, ranks: Range<usize>) -> Result<(), Stop> {
@@ -315,6 +322,11 @@ impl OpenTree {
             }
         }
         self.obstacle.missing.extend(segments);
+    }
+
+    /// The same, where only the redo log is at hand.
+    pub(crate) fn load_pages_from_log(&mut self, pages: &[PageId]) {
+        self.load_pages(pages, |open, id| open.tree.supply(id, None).is_ok());
     }
 
     /// Moves to another root of its tree.

@@ -4,6 +4,7 @@
 //! This module runs transactions on copies of their keys. `shard::execution::transaction` locks and commits those.
 
 mod allowance;
+mod duplicates;
 mod key_table;
 mod keyless;
 mod layers;
@@ -33,7 +34,7 @@ pub(crate) use allowance::Allowance;
 pub(crate) use listings::{KeyOrder, KeyQuery, Listing};
 pub(crate) use lookups::{Finding, Lookup};
 pub(crate) use multi_call::{MultiCall, MultiHandler};
-pub(crate) use workspace::{KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Workspace};
+pub(crate) use workspace::{DuplicateNeed, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Workspace};
 
 /// The ways in which a command can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

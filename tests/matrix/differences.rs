@@ -40,9 +40,6 @@ pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &
         let has_little_memory = cell.mode == Mode::Script && cell.condition == Condition::Full;
         return has_little_memory && nests_members && shape.commands * shape.count * 224 >= FULL_CORE_BYTES / 4 * 7 / 8;
     }
-    if is_error(reply, "RENAME, COPY and MOVE copy") {
-        return shape.bytes() > 12 << 20;
-    }
     if is_error(reply, "the product of the lengths") {
         return shape.bytes() * Shape::SMALL.bytes() > 1 << 25;
     }

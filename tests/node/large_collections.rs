@@ -184,6 +184,59 @@ fn a_read_beyond_the_limit_of_loaded_pages_is_refused() {
     assert_eq!(last.items().iter().filter(|item| item.bytes() == element).count(), 10);
 }
 
+/// Pushes elements of 64 KiB to the list `new`, until it has so many mebibytes. Each element begins with its index.
+fn push_mebibytes(client: &mut Client, mebibytes: usize) {
+    for first in (0..16 * mebibytes).step_by(16) {
+        let elements: Vec<Vec<u8>> = (first..first + 16).map(large_element).collect();
+        let command: Vec<&[u8]> =
+            [&b"RPUSH"[..], b"new"].into_iter().chain(elements.iter().map(Vec::as_slice)).collect();
+        assert_eq!(client.command(&command).integer(), first as i64 + 16);
+    }
+}
+
+fn large_element(index: usize) -> Vec<u8> {
+    let mut element = index.to_string().into_bytes();
+    element.resize(64 << 10, b' ');
+    element
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_collection_larger_than_one_command_may_load_is_renamed_and_moved() {
+    const MEBIBYTES: usize = 80;
+    let directory = Directory::new("paged-rename");
+    let options = Options::new(directory.path()).cores(2).argument("--memory-limit").argument("128mb");
+    let mut node = options.start();
+    let mut client = node.client();
+    push_mebibytes(&mut client, MEBIBYTES);
+    client.words("SET board old").expect_ok();
+    client.words("RENAME new board").expect_ok();
+    assert_eq!(client.words("MOVE board 1").integer(), 1);
+    node.kill();
+    let node = options.start();
+    let mut client = node.client();
+    assert_eq!(client.words("EXISTS new board").integer(), 0);
+    client.words("SELECT 1").expect_ok();
+    assert_eq!(client.words("LLEN board").integer(), 16 * MEBIBYTES as i64);
+    for index in (0..16 * MEBIBYTES).step_by(9) {
+        assert!(client.words(&format!("LINDEX board {index}")).bytes() == large_element(index), "element {index}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rename_is_refused_if_memory_has_no_room_for_the_copy() {
+    let directory = Directory::new("paged-rename-full");
+    let options = Options::new(directory.path()).durability("memory").cores(1);
+    let node = options.argument("--memory-limit").argument("256mb").start();
+    let mut client = node.client();
+    push_mebibytes(&mut client, 130);
+    let refused = client.words("RENAME new board");
+    assert!(refused.error().is_some_and(|error| error.starts_with("OOM")), "{refused:?}");
+    assert_eq!(client.words("EXISTS board").integer(), 0);
+    assert!(client.words("LINDEX new 1000").bytes() == large_element(1000));
+}
+
 /// The fixture is a snapshot of a node with `page-size 64`, whose redo logs have segments. Each of its keys got the elements
 /// 0 to 299 one by one, and then lost 0 to 9.
 #[test]

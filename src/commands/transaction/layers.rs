@@ -1,12 +1,14 @@
 //! A locked key under nested savepoints. Each savepoint has a layer with the change that was made since.
 //!
 //! A layer copies a packed value when it first edits it. A tree is edited in place and has only one savepoint, its last
-//! commit. So a layer can undo its edits of a tree only if the layers below it have no uncommitted ones.
+//! commit. So a layer can undo its edits of a tree only if the layers below it have no uncommitted ones. RENAME and COPY
+//! replace the tree as a whole: see `duplicates`.
 
 use annulus_object::value;
 use annulus_object::value::or_map::Edits;
 use annulus_object::value::tree::Missing;
 
+use super::duplicates::{Duplicates, Original};
 use super::{KeyResult, KeyUse, LockedKey, Refusal};
 use crate::commands::Args;
 use crate::commands::call::Stop;
@@ -64,6 +66,8 @@ pub(super) struct LayeredKey {
     pub(super) locked: LockedKey,
     /// Why the obstacle of its tree cannot be removed.
     pub(super) tree_refusal: Option<Refusal>,
+    /// The trees that were stored to replace its own.
+    pub(super) duplicates: Option<Box<Duplicates>>,
     pub(super) additions: Option<Edits>,
     /// The current transaction has run a command on it that a full node may refuse.
     pub(super) may_grow: bool,
@@ -115,10 +119,11 @@ impl LayeredKey {
             }
             Level::Ended | Level::Speculated => {}
         }
+        let was_tree_dirty = self.trees().any(|open| open.tree.is_dirty());
         self.layers[level as usize].savepoint = Some(Savepoint {
             additions: self.additions.as_ref().map_or(0, Vec::len),
             writers: self.writers.len(),
-            was_tree_dirty: self.tree().is_some_and(|open| open.tree.is_dirty()),
+            was_tree_dirty,
         });
         true
     }
@@ -182,7 +187,18 @@ impl LayeredKey {
         }
         let layer = &mut self.layers[below as usize];
         layer.bytes = layer.bytes.max(bytes);
-        if let Some(open) = self.tree().filter(|_| below == Level::Ended) {
+        if let Some(duplicates) = &mut self.duplicates {
+            duplicates.release(level, below);
+        }
+        if below != Level::Ended {
+            return;
+        }
+        if let Some(mut duplicates) = self.duplicates.take()
+            && let Some(shown) = duplicates.shown_slot()
+        {
+            self.locked.source.tree = shown.take();
+        }
+        if let Some(open) = self.tree() {
             open.commit();
         }
     }
@@ -202,16 +218,57 @@ impl LayeredKey {
         if let Some(draft) = self.draft_tree() {
             draft.roll_back();
         }
-        if let Some(open) = self.tree().filter(|_| !savepoint.was_tree_dirty) {
-            open.roll_back();
+        if let Some(duplicates) = &mut self.duplicates {
+            duplicates.roll_back(level);
         }
+        if !savepoint.was_tree_dirty {
+            self.for_each_tree(OpenTree::roll_back);
+        }
+    }
+
+    /// Its own tree, and its duplicates.
+    pub(super) fn trees(&self) -> impl Iterator<Item = &OpenTree> {
+        let duplicates = self.duplicates.iter().flat_map(|duplicates| duplicates.trees());
+        self.locked.source.tree.as_deref().into_iter().chain(duplicates)
+    }
+
+    fn for_each_tree(&mut self, mut visit: impl FnMut(&mut OpenTree)) {
+        if let Some(open) = &mut self.locked.source.tree {
+            visit(open);
+        }
+        if let Some(duplicates) = &mut self.duplicates {
+            duplicates.slots().flatten().for_each(|open| visit(open));
+        }
+    }
+
+    /// Lends out a tree that has an obstacle, or else any.
+    pub(super) fn take_tree(&mut self) -> Option<Box<OpenTree>> {
+        let duplicates = self.duplicates.iter_mut().flat_map(|duplicates| duplicates.slots());
+        let slots = std::iter::once(&mut self.locked.source.tree).chain(duplicates).filter(|slot| slot.is_some());
+        slots.min_by_key(|slot| slot.as_ref().is_some_and(|open| open.obstacle.is_none()))?.take()
+    }
+
+    /// Takes back the tree that it has lent out.
+    pub(super) fn put_tree(&mut self, tree: Box<OpenTree>) {
+        let duplicate = self.duplicates.as_mut().and_then(|duplicates| duplicates.lent_slot());
+        let replaced = duplicate.unwrap_or(&mut self.locked.source.tree).replace(tree);
+        assert!(replaced.is_none(), "a key lends out one tree at a time");
+    }
+
+    /// The stored tree that has the same pages as its current one. `index` is that of this key.
+    pub(super) fn original(&self, index: usize) -> Option<Original> {
+        let own = || Some(Original { key: index, root: self.locked.source.tree.as_ref()?.tree.root_id() });
+        self.duplicates.as_ref().and_then(|duplicates| duplicates.shown_original()).or_else(own)
+    }
+
+    /// Replaces its tree by the duplicate of an original, with the edits of `source`. Returns false if it has no such duplicate.
+    pub(super) fn show_duplicate(&mut self, original: Original, source: &OpenTree) -> bool {
+        self.duplicates.as_mut().is_some_and(|duplicates| duplicates.show(self.top, original, source))
     }
 
     pub(super) fn clear_obstacle(&mut self) {
         self.lacks_pages = false;
-        if let Some(open) = self.tree() {
-            open.obstacle = Default::default();
-        }
+        self.for_each_tree(|open| open.obstacle = Default::default());
     }
 
     pub(super) fn prepare_commit(&mut self) {
@@ -310,14 +367,19 @@ impl Source for LayeredKey {
     }
 
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
-        content_after(&self.layers[self.value_layer()].change, &[], &mut self.locked.source)
+        let layer = self.value_layer();
+        if self.duplicates.is_some() && self.layers[layer].change.is_of_tree() {
+            return Ok(self.tree().map(|open| Content::Tree(&open.tree)));
+        }
+        content_after(&self.layers[layer].change, &[], &mut self.locked.source)
     }
 
     fn tree(&mut self) -> Option<&mut OpenTree> {
-        self.locked.source.tree()
+        let duplicate = self.duplicates.as_mut().and_then(|duplicates| duplicates.shown_slot());
+        duplicate.unwrap_or(&mut self.locked.source.tree).as_deref_mut()
     }
 
-    fn load_pages(&mut self, missing: Missing) {
-        self.locked.source.load_pages(missing);
+    fn load_pages(&mut self, Missing(pages): Missing) {
+        self.tree().expect("only an open tree lacks pages").load_pages_from_log(&pages);
     }
 }

@@ -20,6 +20,9 @@ use crate::commands::several_keys::{KeyUsage, ReadPattern};
 use crate::commands::table::{Command, Group, Row, flag};
 use crate::limits;
 
+/// Copying so many bytes of a tree's edited pages takes about as long as the work on one element.
+const EDITED_BYTES_PER_ELEMENT: usize = 256;
+
 /// The code of a command that needs a transaction.
 pub(crate) type MultiHandler = fn(&mut MultiCall<'_, '_>) -> Result<(), Stop>;
 
@@ -156,17 +159,40 @@ impl MultiCall<'_, '_> {
         runner.check_limits(self.reply.out.len())
     }
 
+    /// Gives another key a tree with the elements of the large collection `from`, or halts until a duplicate of its pages is
+    /// stored. The next step has to make that tree the key's value, and must not fail.
+    pub(crate) fn duplicate_tree(&mut self, from: &[u8], database: Database, to: &[u8]) -> Result<(), Stop> {
+        let from = self.runner.enter(&stored_name(self.database(), from)?)?;
+        let to = self.runner.enter(&stored_name(database, to)?)?;
+        let edited_bytes = self.runner.table.keys[from].tree().map_or(0, |open| open.tree.edited_bytes());
+        self.spend(edited_bytes / EDITED_BYTES_PER_ELEMENT)?;
+        let [source, destination] = self.runner.table.keys.get_disjoint_mut([from, to]).expect("the keys differ");
+        let (original, edited) = source.original(from).zip(source.tree()).expect("the source has a tree");
+        if destination.show_duplicate(original, edited) {
+            return Ok(());
+        }
+        let refusal = destination.duplicates.as_ref().and_then(|duplicates| duplicates.refusal.clone());
+        let halt = match (destination.locked.growth_limit, refusal) {
+            (Some(limit), _) if destination.may_grow => Halt::when_full(limit),
+            (_, Some(refusal)) => Halt::Refused(refusal),
+            _ => Halt::Duplicate { source: original.key, destination: to },
+        };
+        Err(self.runner.halt(halt))
+    }
+
     /// Handles the tree of a stopped step. Fails if a fetch would not help.
     fn note_obstacle(&mut self, index: usize, may_grow: bool) -> Result<(), Stop> {
         let key = &mut self.runner.table.keys[index];
-        let Some(open) = key.locked.source.tree() else { return Ok(()) };
+        let growth_limit = key.locked.growth_limit;
+        let refusal = key.tree_refusal.clone();
+        let Some(open) = key.tree() else { return Ok(()) };
         let is_log_full = std::mem::take(&mut open.obstacle.is_log_full);
         let may_grow = may_grow || is_group_growth(self.row, open.obstacle.needs_room);
-        let halt = match (key.locked.growth_limit, &key.tree_refusal) {
+        let halt = match (growth_limit, refusal) {
             (Some(limit), _) if is_log_full && may_grow => Halt::when_full(limit),
             (_, Some(refusal)) if is_log_full || !open.obstacle.is_none() => {
                 open.obstacle = Default::default();
-                Halt::Refused(refusal.clone())
+                Halt::Refused(refusal)
             }
             _ if is_log_full => Halt::Checkpoint(index),
             _ => {

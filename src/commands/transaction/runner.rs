@@ -39,6 +39,11 @@ pub(super) enum Halt {
     Thread,
     /// The redo log of the key with this index is full.
     Checkpoint(usize),
+    /// One key needs a duplicate of another's stored tree. These are their indexes.
+    Duplicate {
+        source: usize,
+        destination: usize,
+    },
     /// Its changes do not fit the commit of the earlier transactions.
     NextBatch,
 }

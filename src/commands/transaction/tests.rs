@@ -223,10 +223,62 @@ fn a_transaction_past_a_limit_changes_nothing() {
     store.run(["COPY a d", "COPY a e"].map(transaction));
     assert_eq!(store.batches, 2);
 
-    store.ask("lua for i = 1, 300 do r('rpush', 'list', string.rep('x', 100)) end");
+    store.ask("lua for i = 1, 300 do r('sadd', 'set', i .. string.rep('x', 100)) end");
     store.pagination.root_bytes_max = 20_000;
-    assert!(store.ask("RENAME list new").contains("at most 16000 bytes"));
-    assert_eq!(store.ask("LLEN list; EXISTS new"), ":300|:0|");
+    assert_eq!(store.ask("COPY set copy"), ":1|");
+    // A set that merges has to fit one record.
+    store.pagination.merges = true;
+    assert!(store.ask("RENAME set new").contains("at most 10000 bytes"));
+    assert_eq!(store.ask("SCARD set; EXISTS new"), ":300|:0|");
+}
+
+/// A store in which the lists `a` and `b` have pages, and the elements 1 to 300 and 301 to 600.
+fn two_large_lists() -> Store {
+    let mut store = Store::new(8);
+    store.ask("lua for i = 1, 300 do r('rpush', 'a', i) r('rpush', 'b', 300 + i) end");
+    store.checkpoint_all();
+    store
+}
+
+fn duplications(store: &Store) -> usize {
+    store.supplied.iter().filter(|needs| needs.duplicate.is_some()).count()
+}
+
+#[test]
+fn a_duplicate_takes_the_edits_before_it_and_no_later_ones() {
+    let mut store = two_large_lists();
+    let text = "LTRIM a 100 -1; LSET a 50 x; COPY a b REPLACE; LSET a 50 y; LSET b 51 z; LRANGE b 49 51";
+    assert_eq!(store.ask(text), "+OK|+OK|:1|+OK|+OK|*3|$3|150|$1|x|$1|z|");
+    assert_eq!(duplications(&store), 1);
+    store.checkpoint_all();
+    assert_eq!(store.ask("LRANGE a 50 51; LRANGE b 50 51; LLEN b"), "*2|$1|y|$3|152|*2|$1|x|$1|z|:200|");
+}
+
+#[test]
+fn a_failed_script_gives_the_destination_its_own_tree_back() {
+    let mut store = two_large_lists();
+    let replies = store.ask("LPOP b; lua r('rename', 'a', 'b') r('lpop', 'b') error('no'); LPOP b; LPOP a");
+    assert!(replies.starts_with("$3|301|-") && replies.ends_with("|$3|302|$1|1|"), "{replies}");
+    assert_eq!(store.ask("LINDEX a 200; LINDEX b 200"), "$3|202|$3|503|");
+}
+
+#[test]
+fn a_transaction_duplicates_a_tree_once_for_each_destination() {
+    let mut store = two_large_lists();
+    store.ask("lua for i = 1, 20 do r('rename', 'a', 'c') r('lpop', 'c') r('rename', 'c', 'a') end");
+    assert_eq!(duplications(&store), 2);
+    assert_eq!(store.ask("RENAME a c; RENAME b a; RENAME c b"), "+OK|+OK|+OK|");
+    assert_eq!(store.ask("LINDEX a 100; LINDEX b 100; EXISTS c"), "$3|401|$3|121|:0|");
+}
+
+#[test]
+fn a_duplicate_gets_the_expiry_of_its_source_or_else_the_default() {
+    let mut store = Store::new(8);
+    store.ask("lua for i = 1, 100 do r('hset', 'h', i, i) r('hexpire', 'h', 100 + i, 'fields', 1, i) end");
+    store.default_ttl_ms = 500_000;
+    assert_eq!(store.ask("COPY h a; EXPIRE h 150; COPY h b"), ":1|:1|:1|");
+    assert_eq!(store.ask("TTL a; TTL b; HTTL a FIELDS 1 7"), ":500|:150|*1|:107|");
+    assert_eq!([&b"a"[..], b"b"].map(|key| store.records[key].expires_at_ms), [1_200_000, 1_150_000]);
 }
 
 #[test]

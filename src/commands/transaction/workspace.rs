@@ -64,6 +64,16 @@ pub(crate) struct Needs {
     pub(crate) lookup: Option<Lookup>,
     /// The next transaction runs for too long for the core.
     pub(crate) thread: bool,
+    /// The first transaction renames or copies a large collection.
+    pub(crate) duplicate: Option<DuplicateNeed>,
+}
+
+/// A key that needs a duplicate of the tree that another key has stored. These are their stored names, which are equal if a
+/// transaction renames a key and then renames it back.
+#[derive(Debug)]
+pub(crate) struct DuplicateNeed {
+    pub(crate) source: Vec<u8>,
+    pub(crate) destination: Vec<u8>,
 }
 
 /// How the ended transactions have used a key.
@@ -179,14 +189,35 @@ impl Workspace {
     /// Lends out a tree with its obstacle, and without the edits of transactions that have not ended.
     pub(crate) fn take_tree(&mut self, name: &[u8]) -> Box<OpenTree> {
         self.discard_speculation();
-        self.table.named(name).locked.source.tree.take().expect("a pass has asked for the tree")
+        self.table.named(name).take_tree().expect("a pass has asked for the tree")
     }
 
     /// Takes that tree back. With a refusal, the transactions that still meet an obstacle in it end with that.
     pub(crate) fn put_tree(&mut self, name: &[u8], tree: Box<OpenTree>, refusal: Option<Refusal>) {
         let key = self.table.named(name);
-        key.locked.source.tree = Some(tree);
+        key.put_tree(tree);
         key.tree_refusal = refusal;
+    }
+
+    /// Lends out the tree that a key has stored, so that its pages can be duplicated.
+    pub(crate) fn take_original(&mut self, name: &[u8]) -> Box<OpenTree> {
+        self.discard_speculation();
+        self.table.named(name).locked.source.tree.take().expect("a pass has asked for its duplicate")
+    }
+
+    pub(crate) fn put_original(&mut self, name: &[u8], tree: Box<OpenTree>) {
+        self.table.named(name).put_tree(tree);
+    }
+
+    /// Supplies a duplicate whose pages are stored, once the original is back. With a refusal, the transaction ends with that.
+    pub(crate) fn add_duplicate(&mut self, need: &DuplicateNeed, duplicate: Result<Box<OpenTree>, Refusal>) {
+        let source = self.table.index_of(&need.source);
+        let original = self.table.keys[source].original(source).expect("the original is back");
+        let duplicates = self.table.named(&need.destination).duplicates.get_or_insert_default();
+        match duplicate {
+            Ok(tree) => duplicates.add(original, tree),
+            Err(refusal) => duplicates.refusal = Some(refusal),
+        }
     }
 
     /// Supplies the answer to a lookup.
@@ -218,8 +249,7 @@ impl Workspace {
                 return needs;
             }
             let keys = self.table.names(|key| matches!(key.state, LockState::Guessed));
-            let trees =
-                self.table.names(|key| key.locked.source.tree.as_ref().is_some_and(|open| !open.obstacle.is_none()));
+            let trees = self.table.names(|key| key.trees().any(|open| !open.obstacle.is_none()));
             // Otherwise the redo logs have supplied all missing pages.
             if !keys.is_empty() || !trees.is_empty() {
                 return Some(Needs { keys, trees, ..Needs::default() });
@@ -313,7 +343,11 @@ impl Workspace {
                 key.tree().expect("it has a redo log").obstacle.is_log_full = true;
                 Some(Needs { trees: self.table.names(|key| key.lacks_pages), ..Needs::default() })
             }
-            Halt::Checkpoint(_) | Halt::NextBatch => None,
+            Halt::Duplicate { source, destination } if self.ended.length == 0 => {
+                let [source, destination] = [source, destination].map(|index| self.table.names[index].clone());
+                Some(Needs { duplicate: Some(DuplicateNeed { source, destination }), ..Needs::default() })
+            }
+            Halt::Checkpoint(_) | Halt::Duplicate { .. } | Halt::NextBatch => None,
             Halt::Refused(_) => unreachable!("a certain refusal ends its transaction"),
         }
     }

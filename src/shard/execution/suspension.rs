@@ -33,10 +33,19 @@ const TORN: &str = "ERR the collection has lost pages on all replicas; nothing w
                     keeps the rest of it, or DEL it";
 const PAGES_UNREACHABLE: &str =
     "NOQUORUM no node that answers has the pages of this collection; nothing was changed: check which nodes are down";
-const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be written now; nothing was changed: check \
-                             which nodes are down or full";
+pub(super) const PAGES_NOT_WRITTEN: &str = "NOQUORUM the pages of this collection cannot be written now; nothing was \
+                                            changed: check which nodes are down or full";
 const TOO_MANY_FETCHES: &str =
     "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
+
+/// The error of a command that needs a page which was not found.
+pub(super) fn error_of_unavailable(why: Unavailable) -> &'static str {
+    match why {
+        Unavailable::Lost => TORN,
+        Unavailable::Unreachable => PAGES_UNREACHABLE,
+        Unavailable::Unreadable => UNREADABLE,
+    }
+}
 
 impl<D: Disk> Execution<D> {
     pub(super) fn suspend(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
@@ -197,10 +206,8 @@ impl Trees {
     fn reason_to_give_up(&self, task: &Task, open: &OpenTree) -> Option<String> {
         let bytes_max = self.loaded_bytes_max();
         let text = match open.obstacle.missing.iter().find_map(|id| open.unavailable.get(id)) {
-            Some(Unavailable::Lost) => TORN,
-            Some(Unavailable::Unreachable) => PAGES_UNREACHABLE,
-            Some(Unavailable::Unreadable) => UNREADABLE,
-            None if open.obstacle.is_log_full => (!task.stops.may_request_checkpoint()).then_some(NO_CHECKPOINT)?,
+            Some(why) => error_of_unavailable(*why),
+            None if open.obstacle.is_log_full => (!task.stops.may_request_checkpoint()).then_some(PAGES_NOT_WRITTEN)?,
             None if open.loaded_bytes() > bytes_max => {
                 let advice = "nothing was changed: ask for fewer elements at once, by ranges, counts or a scan";
                 return Some(format!(

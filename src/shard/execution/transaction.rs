@@ -249,6 +249,9 @@ impl<D: Disk> Execution<D> {
             Message::Fetched { number, hash, tree, refusal } => {
                 transactions.batches.on_fetched(number, hash, tree, refusal)
             }
+            Message::ReadPages(duplication) => self.on_read_pages(duplication),
+            Message::WritePages(duplication) => self.on_write_pages(core, duplication),
+            Message::Duplicated { number, duplication } => transactions.on_duplicated(core, number, *duplication),
             Message::Track { hash, readers, is_written, noloop_writer } => {
                 self.on_track(core, hash, &readers, is_written, noloop_writer);
             }

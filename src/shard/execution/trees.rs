@@ -20,6 +20,9 @@
 //! * **P7** Pages and anchors have the birth of their collection, so a FLUSHALL or an eviction takes all or none.
 //! * **P8** A member's snapshot has the pages of its root, and no page of a later root. So any snapshots merge into a whole
 //!   tree: see `snapshot::verifier`.
+//! * **P9** RENAME, COPY and MOVE store the pages of a new tree before its root: see `duplication`. Their transaction holds the
+//!   owner's lock, with a lease, from before the anchor until the root. A fence of the sweeper thus waits for the root, or else
+//!   fails its write. Otherwise the root would point to pages that were freed.
 //!
 //! A tree with scattered writes has a long redo log, whose *segments* are stored like pages:
 //!
@@ -40,6 +43,7 @@ mod audits;
 mod cache;
 mod checkpoint;
 mod checkpoint_id;
+mod duplication;
 mod expired_fields;
 mod fetch;
 mod held_rounds;
@@ -66,6 +70,7 @@ use audits::Audits;
 use cache::TreeCache;
 use checkpoint::Checkpoints;
 pub(super) use checkpoint::PendingCheckpoint;
+pub(super) use duplication::{Duplication, DuplicationFailure};
 pub(super) use expired_fields::remove_expired_fields;
 use fetch::Fetch;
 pub(super) use fetch::FetchAccount;

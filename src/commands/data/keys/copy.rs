@@ -1,15 +1,20 @@
 //! RENAME, COPY and MOVE. Two keys have different replicas, so each command copies the value.
 //!
+//! The pages of a large collection are copied in steps, while the transaction waits: see `transaction::duplicates`. Any other value
+//! is copied at once.
+//!
 //! Invariant: only the elements and the expiry are copied. Receipts, marks and element versions stay with their key.
 
 use annulus_object::Database;
-use annulus_object::value::{self, Elements, TypedValue};
+use annulus_object::value::field_expiry::ExpirySummary;
+use annulus_object::value::tree::Missing;
+use annulus_object::value::{self, CollectionType, Elements, TypedValue};
 
 use super::NO_SUCH_KEY;
 use crate::commands::Args;
-use crate::commands::call::{SYNTAX_ERROR, Stop};
-use crate::commands::data::parse_database;
-use crate::commands::draft::{Computed, Source};
+use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
+use crate::commands::data::{parse_database, stream};
+use crate::commands::draft::{Change, Computed, Content, NewValue, Source};
 use crate::commands::elements::is;
 use crate::commands::transaction::MultiCall;
 use crate::limits;
@@ -70,6 +75,14 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
         Ok(of_type.zip(source.key.key_expiry()?))
     })?;
     let Some((of_type, expires_at_ms)) = found.filter(|_| may_write) else { return Ok(false) };
+    if let Some(of_type) = of_type
+        && call.on_key_in(database, to, |destination| Ok(takes_pages(destination, of_type)))?
+        && call.on_key(from, prepare_tree)?
+    {
+        call.duplicate_tree(from, database, to)?;
+        call.on_key_in(database, to, |destination| set_to_tree(destination, expires_at_ms))?;
+        return Ok(true);
+    }
     let mut value = match of_type {
         None => call.on_key(from, |source| Ok(source.key.string()?.unwrap_or_default().to_vec()))?,
         Some(of_type) => {
@@ -98,6 +111,36 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
         }
         Ok(true)
     })
+}
+
+/// Whether a key can hold a collection with pages. A hash or a set that merges has versions of its elements, and stays packed.
+fn takes_pages(destination: &Call<'_>, of_type: CollectionType) -> bool {
+    destination.key.pagination().is_some_and(|pagination| !(pagination.merges && of_type.is_mergeable()))
+}
+
+/// Returns whether a key has a stored tree, and stops unless the whole redo log of that is loaded.
+fn prepare_tree(source: &mut Call<'_>) -> Result<bool, Stop> {
+    let Some(Content::Tree(tree)) = source.key.content()? else { return Ok(false) };
+    if tree.is_stream() {
+        stream::check_allowed(source)?;
+    }
+    if source.key.draft_tree().is_some() {
+        return Ok(false);
+    }
+    let segments = source.key.tree().expect("it was just opened").wanted_segments();
+    if segments.is_empty() { Ok(true) } else { Err(Missing(segments).into()) }
+}
+
+/// Makes the tree that a key has just been given its value. `expires_at_ms` is the source's expiry, or 0.
+fn set_to_tree(destination: &mut Call<'_>, expires_at_ms: u64) -> Result<(), Stop> {
+    let key_expiry_ms = if expires_at_ms == 0 { destination.scope.default_expiry_ms } else { expires_at_ms };
+    let tree = &mut destination.key.tree().expect("it has the duplicate").tree;
+    assert!(!tree.is_empty(), "the source exists");
+    // A hash whose fields all expire ends with the last of them.
+    let expires_at_ms = tree.set_key_expiry(key_expiry_ms).map_or(key_expiry_ms, ExpirySummary::record_expiry_ms);
+    let value = NewValue::Tree(tree.root_header());
+    destination.key.apply(Change::Set { value, expires_at_ms }, &[]);
+    Ok(())
 }
 
 /// Packs the elements. It reads ranges of growing length, so that a collection that is too large is not loaded whole.

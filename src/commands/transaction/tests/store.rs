@@ -17,8 +17,8 @@ use crate::commands::owned_args::OwnedArgs;
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::commands::scripts::Scripts;
 use crate::commands::transaction::{
-    Allowance, Ending, Finding, KeyOrder, KeyResult, Listing, LockedKey, Lookup, Needs, NodeFacts, Statement,
-    Transaction, Workspace,
+    Allowance, DuplicateNeed, Ending, Finding, KeyOrder, KeyResult, Listing, LockedKey, Lookup, Needs, NodeFacts,
+    Statement, Transaction, Workspace,
 };
 use crate::commands::{glob, table};
 
@@ -56,7 +56,7 @@ pub(super) fn show(ending: &Ending) -> String {
 #[derive(Clone, Default)]
 pub(super) struct Record {
     pub(super) value: Option<Vec<u8>>,
-    expires_at_ms: u64,
+    pub(super) expires_at_ms: u64,
     writes: u64,
     pagination: Option<Pagination>,
 }
@@ -168,12 +168,30 @@ impl Store {
             }
             workspace.put_tree(name, open, None);
         }
+        if let Some(need) = &needs.duplicate {
+            self.duplicate(workspace, need);
+        }
         if let Some(lookup) = needs.lookup.clone() {
             workspace.add_finding(Arc::new(self.look_up(lookup)));
         }
         self.scripts.slice.take_if(|_| needs.thread);
         self.supplied.push(needs);
         assert!(self.supplied.len() < 1000, "the batch does not end: {:?}", self.supplied.last());
+    }
+
+    fn duplicate(&mut self, workspace: &mut Workspace, need: &DuplicateNeed) {
+        self.locks += 1;
+        let id = TreeId(self.locks.into());
+        let mut original = workspace.take_original(&need.source);
+        let mut wanted = original.tree.top_pages();
+        while let Some(page) = wanted.pop() {
+            let stored = self.pages.get(&(original.tree.id().0, page.number)).map(Vec::as_slice);
+            let write = original.tree.duplicate_page(page, stored, &mut wanted).unwrap();
+            self.pages.insert((id.0, page.number), write.bytes().unwrap().to_vec());
+        }
+        let duplicate = OpenTree::new(original.tree.duplicate(id), original.paging, self.locks);
+        workspace.put_original(&need.source, original);
+        workspace.add_duplicate(need, Ok(Box::new(duplicate)));
     }
 
     fn look_up(&self, lookup: Lookup) -> Finding {

@@ -20,6 +20,7 @@ mod anchor;
 mod bulk;
 mod checkpoint;
 mod copy;
+mod duplicate;
 mod edit;
 mod eviction;
 mod expiry_index;

@@ -233,7 +233,7 @@ metrics! {
     Gauge PageRecords "page_records" "Stored pages and anchors of large collections, and emptied collections that are kept for a minute";
     Gauge OpenTreeBytes "page_cache_bytes" "Memory of the decoded pages of large collections";
     Counter PagesFetched "pages_fetched" "Reads of pages that were not in this node's memory";
-    Counter PagesWritten "pages_written" "Pages that checkpoints have sent to their replicas";
+    Counter PagesWritten "pages_written" "Pages that checkpoints, RENAME, COPY and MOVE have sent to their replicas";
     Counter PagesFreed "pages_freed" "Pages that were deleted, because they were empty or their collection was gone";
     Counter Checkpoints "checkpoints" "Checkpoints of large collections that have succeeded";
     Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";

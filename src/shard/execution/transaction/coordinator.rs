@@ -9,6 +9,7 @@
 //! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
 
 mod attempt;
+mod duplicates;
 mod lease_shortage;
 mod long_pass;
 mod two_phase;
@@ -482,6 +483,9 @@ impl<D: Disk> Execution<D> {
             let event = TransactionEvent::LookUp { token: batch.number, lookup };
             self.transactions.mailbox.send_to_self(Message::Event(Box::new(event)));
             return self.transactions.batches.keep(batch);
+        }
+        if let Some(need) = &needs.duplicate {
+            return self.transactions.begin_duplication(core, batch, need);
         }
         // Without leases, any write of another node would repeat a long pass.
         if needs.thread && batch.attempt.granted.has_own_copy() {

@@ -3,6 +3,7 @@
 //!
 //! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
 
+mod duplicates;
 mod granted_keys;
 mod intents;
 mod lender;
@@ -24,6 +25,7 @@ use smallvec::SmallVec;
 use super::coordinator::no_lease;
 use super::message::{BatchRef, Message};
 use super::{BatchMemory, CleanupWaiter, Transactions, refusal, refusal_of};
+use crate::bugs;
 use crate::commands::call::Stop;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
@@ -207,6 +209,8 @@ struct HeldLock {
     /// A log write has failed since the key was copied.
     is_stale: bool,
     lent_tree: Option<TreeId>,
+    /// The trees whose pages were written for this key under the lock.
+    duplicates: Vec<TreeId>,
     original: Option<Dot>,
     version: Option<Box<ReadVersion>>,
     renewed_us: u64,
@@ -239,6 +243,7 @@ impl HeldLock {
             is_awaited: false,
             is_stale: false,
             lent_tree: None,
+            duplicates: Vec::new(),
             original: None,
             version: None,
             renewed_us: 0,
@@ -331,9 +336,11 @@ impl Transactions {
         self.locks.has(hash) || self.reads.rereads_key(hash)
     }
 
-    /// The tree of a key that a batch holds. The batch may write the root again, even if the stored one has expired.
-    pub(in crate::shard::execution) fn lent_tree(&self, hash: u128) -> Option<TreeId> {
-        self.locks.keys.get(&hash)?.held.as_ref()?.lent_tree
+    /// The trees whose root a batch may write to a key that it holds: the key's own, even if that has expired, and its duplicates.
+    pub(in crate::shard::execution) fn lent_trees(&self, hash: u128) -> Vec<TreeId> {
+        let Some(held) = self.locks.keys.get(&hash).and_then(|key| key.held.as_ref()) else { return Vec::new() };
+        let duplicates = if bugs::DUPLICATE_SWEPT.is_on() { &[] } else { &held.duplicates[..] };
+        held.lent_tree.iter().chain(duplicates).copied().collect()
     }
 
     fn remove_lock(&mut self, hash: u128, batch: BatchRef) {

@@ -18,6 +18,7 @@ use crate::commands::paged::OpenTree;
 use crate::commands::transaction::{Finding, Refusal, Transaction};
 use crate::node::shared::tracking::ClientRef;
 use crate::shard::execution::owned_key::OwnedKey;
+use crate::shard::execution::trees::Duplication;
 
 /// An attempt of a batch, within its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +40,10 @@ pub(super) enum Message {
     /// If the tree needs a checkpoint, the key is released for that, and `Locked` follows in place of `Fetched`.
     Fetch { hash: u128, tree: Box<OpenTree>, memory: super::BatchMemory },
     Fetched { number: u64, hash: u128, tree: Box<OpenTree>, refusal: Option<Refusal> },
+    /// To the core of the source, and to that of the destination. They take turns until `Duplicated`.
+    ReadPages(Box<Duplication>),
+    WritePages(Box<Duplication>),
+    Duplicated { number: u64, duplication: Box<Duplication> },
     Unlock { hash: u128, tree: Option<Box<OpenTree>> },
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
     Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },

@@ -25,7 +25,7 @@ const BATCHES_MAX: usize = 32;
 /// The search for the next batch ends once the skipped transactions have so many keys and clients.
 const SKIPPED_MAX: usize = 4096;
 
-const SHUTTING_DOWN: &str = "TRYAGAIN the node is shutting down";
+pub(super) const SHUTTING_DOWN: &str = "TRYAGAIN the node is shutting down";
 
 /// A transaction that has not ended.
 pub(super) struct Pending {

@@ -13,7 +13,7 @@ use annulus_cluster::data_plane::event::{Event, Get, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, Engine, Found, Key, Need, Refusal};
 use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
-use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
+use annulus_object::{Actor, Clock, Dot, Fullness, SiblingRef, Write};
 use smallvec::SmallVec;
 
 use super::checkpoint_id::CheckpointId;
@@ -69,6 +69,19 @@ pub(in crate::shard::execution) enum Requester {
     Owner(Sender<Option<OwnerRead>>),
     JobRead(Sender<RecordRead>),
     JobWrite(Sender<Option<Clock>>),
+    /// In a cluster the write's prepare phase finds out whether its quorum is full.
+    Duplication {
+        job: Sender<DuplicateWrite>,
+        quorum_fullness: Option<Fullness>,
+    },
+}
+
+/// The result of a duplication's write.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct DuplicateWrite {
+    pub(super) is_stored: bool,
+    /// The limit that a standalone node or the write's quorum has reached. A page is stored all the same.
+    pub(super) fullness: Option<Fullness>,
 }
 
 /// The result of a job's read.
@@ -84,7 +97,7 @@ pub(in crate::shard::execution) struct RecordRead {
 pub(in crate::shard::execution) struct OwnerRead {
     object: Vec<u8>,
     unix_ms: u64,
-    lent_tree: Option<TreeId>,
+    lent_trees: Vec<TreeId>,
 }
 
 impl OwnerRead {
@@ -93,9 +106,9 @@ impl OwnerRead {
         ReadObject::new(&self.object, self.unix_ms)
     }
 
-    /// Whether a transaction could still write a tree's root, even if the stored one had expired.
+    /// Whether a transaction could still write a tree's root, although the stored one had expired or had yet to be written.
     pub(super) fn was_lent(&self, tree: TreeId) -> bool {
-        self.lent_tree == Some(tree)
+        self.lent_trees.contains(&tree)
     }
 }
 
@@ -374,6 +387,11 @@ impl<D: Disk> Execution<D> {
                         self.trees.on_checkpoint_write(core, self.store.engine(), &mut self.tasks, id, clock.is_some())
                     }
                     Requester::JobWrite(job) => job.send(clock),
+                    Requester::Duplication { job, quorum_fullness } => {
+                        let is_standalone = core.cluster.is_standalone();
+                        let fullness = if is_standalone { self.engine().fullness() } else { quorum_fullness };
+                        job.send(DuplicateWrite { is_stored: clock.is_some(), fullness });
+                    }
                     Requester::Fetch(..) | Requester::Owner(_) | Requester::JobRead(_) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
@@ -448,10 +466,12 @@ impl<D: Disk> Execution<D> {
             Requester::Owner(job) => job.send(object.map(|object| OwnerRead {
                 object: object.to_vec(),
                 unix_ms: core.now.unix_ms,
-                lent_tree: self.transactions.lent_tree(operation.key.hash),
+                lent_trees: self.transactions.lent_trees(operation.key.hash),
             })),
             Requester::JobRead(job) => job.send(RecordRead { readers, object: object.map(<[u8]>::to_vec) }),
-            Requester::Checkpoint(_) | Requester::JobWrite(_) => unreachable!("it only writes"),
+            Requester::Checkpoint(_) | Requester::JobWrite(_) | Requester::Duplication { .. } => {
+                unreachable!("it only writes")
+            }
         }
     }
 
@@ -476,6 +496,9 @@ impl<D: Disk> Execution<D> {
         }
         let object = ReadObject::new(bytes, core.now.unix_ms);
         let key = operation.key.borrow();
+        if let Requester::Duplication { quorum_fullness, .. } = &mut operation.requester {
+            *quorum_fullness = self.replication.fullness_of_round(prepare, key.hash);
+        }
         let is_deleted = object.latest().is_some() && object.shown().is_none();
         let decision = update.decide(object.shown(), is_deleted);
         let root = update.root();

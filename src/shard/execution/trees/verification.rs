@@ -267,11 +267,11 @@ fn newest_roots<D: Disk>(
     (object, roots.into_iter().flatten().collect())
 }
 
-fn view_of(object: &[u8]) -> Option<ObjectView<'_>> {
+pub(super) fn view_of(object: &[u8]) -> Option<ObjectView<'_>> {
     (!object.is_empty()).then(|| ObjectView::checked_before(object)).filter(|view| view.latest().is_some())
 }
 
-fn object_in_memory<D: Disk>(engine: &mut Engine<D>, key: &Key<'_>) -> Option<Vec<u8>> {
+pub(super) fn object_in_memory<D: Disk>(engine: &mut Engine<D>, key: &Key<'_>) -> Option<Vec<u8>> {
     let mut object = Vec::new();
     matches!(engine.object(key, &mut object), ObjectFound::Here { .. }).then_some(object)
 }

@@ -29,6 +29,7 @@ mod notifications;
 mod own_writes;
 mod paxos;
 mod readiness;
+mod renames;
 mod replication;
 mod scripted;
 mod service_level;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use annulus::node::telemetry::metrics::Metric;
+use annulus_object::value::transaction::CommitRecord;
 
 use super::World;
 use super::clients::Purpose;
@@ -25,6 +26,8 @@ use crate::seeds::{Consumer, Random};
 pub const TREE_SEEDS: Range<u64> = 30_000_000_000..31_000_000_000;
 /// One in so many other seeds has large collections, if it has one data centre.
 const SHARE: u64 = 10;
+/// One in so many of those also renames and copies them, as all seeds of `--trees` do.
+const DUPLICATING_SHARE: u64 = 4;
 /// The setting `page-size`.
 pub(super) const PAGE_BYTES: usize = 8;
 const CLIENTS_PER_NODE: usize = 2;
@@ -161,6 +164,17 @@ fn add_command(name: &str, key: usize, number: usize, size: usize) -> String {
     format!("{} {name}{}", KEYS[key].1, (0..size).map(element).collect::<String>())
 }
 
+/// A command that copies a collection's pages, and leaves its elements as they are.
+fn draw_duplication(name: &str, random: &mut Random) -> String {
+    let script = |body: &str| format!("EVAL return(redis.call('exists',KEYS[1])==1)and{{{body}}} 2 {name} copy");
+    match random.index(4) {
+        0 => format!("COPY {name} copy REPLACE"),
+        1 => "RENAME short copy".to_owned(),
+        2 => script("redis.call('rename',KEYS[1],KEYS[2]),redis.call('rename',KEYS[2],KEYS[1])"),
+        _ => script("redis.call('copy',KEYS[1],KEYS[2],'replace'),redis.call('rename',KEYS[2],KEYS[1])"),
+    }
+}
+
 impl World {
     pub(super) fn with_trees(seed: u64, options: &Options) -> Self {
         let mut shapes = (0..).map(|attempt: u64| Shape::draw(seed + (attempt << 40), options.kinds));
@@ -251,7 +265,10 @@ impl World {
             _ => None,
         });
         let batches: Vec<(usize, usize)> = batches.collect();
-        let weights = [40, 20, 8, 14, u32::from(mode == TreeMode::Flushing), 20 * u32::from(mode == TreeMode::Cache)];
+        let flushes = u32::from(mode == TreeMode::Flushing);
+        let has_duplications = TREE_SEEDS.contains(&self.seed) || self.seed / SHARE % DUPLICATING_SHARE == 1;
+        let duplications = if has_duplications { 3 } else { 0 };
+        let weights = [40, 20, 8, 14, flushes, 20 * u32::from(mode == TreeMode::Cache), duplications];
         match random.weighted(&weights) {
             1 if key == LIST => (Verb::Pop(2 * size), format!("LPOP list {}", 2 * size)),
             1 if !batches.is_empty() => {
@@ -268,6 +285,7 @@ impl World {
             }
             4 => (Verb::Other, "FLUSHALL".to_owned()),
             5 => (Verb::Other, format!("SET filler{} {}", random.index(200), "x".repeat(3000))),
+            6 => (Verb::Other, draw_duplication(name, random)),
             _ => (Verb::Add(key, size), add_command(name, key, number, size)),
         }
     }
@@ -294,7 +312,8 @@ impl World {
         for Operation { verb, command, reply } in &self.trees.operations {
             let reply = reply.as_deref().unwrap_or("-");
             check_whole(reply).or_else(|_| broken(format!("{command} has the reply {reply}")))?;
-            let is_failure = reply.starts_with('-') && !reply.starts_with("-WRONGTYPE");
+            let is_expected = reply.starts_with("-WRONGTYPE") || reply.starts_with("-ERR no such key");
+            let is_failure = reply.starts_with('-') && !is_expected;
             if self.shape.has_first_join() && self.shape.kinds.is_empty() && is_failure {
                 return broken(format!("{command} has the reply {reply} in a first join without faults"));
             }
@@ -365,7 +384,7 @@ impl World {
     fn check_sweep(&mut self, mode: TreeMode) -> Result<(), Violation> {
         self.script(
             0,
-            if mode == TreeMode::Flushing { "FLUSHALL" } else { "PEXPIRE list 1; SET hash 1; DEL set zset short" },
+            if mode == TreeMode::Flushing { "FLUSHALL" } else { "PEXPIRE list 1; SET hash 1; DEL set zset short copy" },
         )?;
         self.wait_for_sweep(SWEEP)
     }
@@ -379,7 +398,7 @@ impl World {
                 self.machines.iter().map(|machine| machine.serving().map_or(0, |it| it.metrics.sum(metric))).collect()
             };
             let (records, anchors) = (of_nodes(Metric::PageRecords), of_nodes(Metric::Trees));
-            if records.iter().all(|count| *count == 0) {
+            if records.iter().enumerate().all(|(node, count)| *count == 0 || *count <= self.commit_records(node)) {
                 break;
             }
             if self.now > deadline {
@@ -390,6 +409,18 @@ impl World {
         }
         self.tally.sweeps += 1;
         Ok(())
+    }
+
+    /// The number of commit records that a node stores. They stay after their transactions, and the metric of pages counts them.
+    fn commit_records(&mut self, node: usize) -> u64 {
+        let partitions = self.machines[node].serving().map_or(0, |node| node.map.partitions());
+        let mut count = 0;
+        for partition in (0..partitions).flat_map(u16::try_from) {
+            let engine = self.engine_of(node, partition);
+            let name = CommitRecord::name(partition);
+            count += u64::from(engine.describe(&engine.key(&name, partition), 0).is_some());
+        }
+        count
     }
 }
 

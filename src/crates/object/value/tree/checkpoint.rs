@@ -59,6 +59,10 @@ enum Content {
 }
 
 impl PageWrite {
+    pub(super) fn whole(id: PageId, stored: Vec<u8>) -> Self {
+        Self { id, content: Content::Whole(stored) }
+    }
+
     /// Whether it deletes the page.
     #[must_use]
     pub fn frees(&self) -> bool {

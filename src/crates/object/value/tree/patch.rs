@@ -41,7 +41,7 @@ struct ChangedRange {
 }
 
 /// The parts of a node that differ from its committed state. They ascend, and do not touch each other.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct ChangedRanges(SmallVec<[ChangedRange; 2]>);
 
 impl ChangedRanges {

@@ -68,7 +68,7 @@ pub(super) struct Attempt {
     pub(super) locks: LockSet,
     pub(super) lock_timeouts: u32,
     pub(super) progress_us: u64,
-    /// The trees that it has lent out.
+    /// The trees that it has lent out, for a fetch or a duplication.
     pub(super) fetches: usize,
     pub(super) passes: u32,
     short_passes: u32,
@@ -121,6 +121,17 @@ impl Attempt {
             self.locks.want(key.hash);
         }
         is_new
+    }
+
+    /// Asks for a key again if its lock is optimistic, this time with a lease. Returns whether the caller has to unlock it.
+    pub(super) fn ask_again_with_lease(&mut self, hash: u128) -> bool {
+        let is_optimistic = self.optimistic.remove(&hash).is_some();
+        if is_optimistic {
+            self.locks.on_requeued(hash);
+            self.locks.on_answer(hash, false);
+            self.locks.want(hash);
+        }
+        is_optimistic
     }
 
     /// The kind of lock that it asks for.

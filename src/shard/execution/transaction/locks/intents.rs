@@ -151,6 +151,7 @@ impl<D: Disk> Execution<D> {
     ) -> Option<Vote> {
         let writers = std::mem::take(&mut result.writers);
         let is_chosen = held.is_chosen(&object);
+        let birth_of_pages = held.birth_of_duplicate(core, &result);
         let HeldLock { round, kind, voting, .. } = held;
         let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
         let after = write_for(round.target(), &object, &change, value_dot);
@@ -193,7 +194,10 @@ impl<D: Disk> Execution<D> {
             self.write_under_lock(core, round, basis, after.unwrap_or(before), &context);
             return None;
         };
-        let mut intent = Intent::new(id, round.target().key.bytes, replaces, before, after).encode();
+        // A FLUSHALL that removes the pages of a duplicate has to remove their root too (rule P7).
+        let births = after.value_dot.into_iter().chain(birth_of_pages);
+        let image = Write { value_dot: births.min_by_key(|birth| birth.clock), ..after };
+        let mut intent = Intent::new(id, round.target().key.bytes, replaces, before, image).encode();
         if round.precedes_checkpoint(&object) {
             value::set_stable(&mut intent);
         }
@@ -203,7 +207,7 @@ impl<D: Disk> Execution<D> {
         let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
         let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
         let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
-        let after = (*kind == LockKind::OwnCopy).then(|| AfterImage::new(after, context.clone()));
+        let after = (*kind == LockKind::OwnCopy).then(|| AfterImage::new(image, context.clone()));
         *voting = Some(Voting { writers, absent_from_ms, after });
         // The protocol makes several more copies of a large value.
         drop(change);
