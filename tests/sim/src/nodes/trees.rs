@@ -165,9 +165,11 @@ fn add_command(name: &str, key: usize, number: usize, size: usize) -> String {
 }
 
 /// A command that copies a collection's pages, and leaves its elements as they are.
-fn draw_duplication(name: &str, random: &mut Random) -> String {
+fn draw_duplication(name: &str, mode: TreeMode, random: &mut Random) -> String {
     let script = |body: &str| format!("EVAL return(redis.call('exists',KEYS[1])==1)and{{{body}}} 2 {name} copy");
-    match random.index(4) {
+    // The Lua interpreter alone would fill the small memory of a cache.
+    let kinds = if mode == TreeMode::Cache { 2 } else { 4 };
+    match random.index(kinds) {
         0 => format!("COPY {name} copy REPLACE"),
         1 => "RENAME short copy".to_owned(),
         2 => script("redis.call('rename',KEYS[1],KEYS[2]),redis.call('rename',KEYS[2],KEYS[1])"),
@@ -285,7 +287,7 @@ impl World {
             }
             4 => (Verb::Other, "FLUSHALL".to_owned()),
             5 => (Verb::Other, format!("SET filler{} {}", random.index(200), "x".repeat(3000))),
-            6 => (Verb::Other, draw_duplication(name, random)),
+            6 => (Verb::Other, draw_duplication(name, mode, random)),
             _ => (Verb::Add(key, size), add_command(name, key, number, size)),
         }
     }
