@@ -71,6 +71,16 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         remedy: "send smaller transactions, or raise `memory-limit`",
     },
     ErrorReply {
+        begins: "OOM the keys of blocked clients",
+        why: "blocking commands name too many keys together",
+        remedy: "name fewer keys, or raise `memory-limit`",
+    },
+    ErrorReply {
+        begins: "OOM subscriptions",
+        why: "the node's subscriptions take a quarter of `memory-limit`",
+        remedy: "subscribe to fewer channels, or raise `memory-limit`",
+    },
+    ErrorReply {
         begins: "OOM too many large commands",
         why: "the request exceeds the memory for input, or other clients have held that for 5 s",
         remedy: "send it again later, or raise `memory-limit`",

@@ -7,11 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::core::Core;
+use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::connection::subscriber_counts::{SubscriberCounts, SubscriberQuery};
 use crate::commands::glob;
 use crate::commands::messages::{self, Message, Subscriptions};
 use crate::node::shared::subscriptions::{Kind, Name};
+
+/// The memory of a name in the tables of the core and the node, beside its own bytes; and that of each of its subscribers.
+const NAME_OVERHEAD_BYTES: usize = 224;
+const SUBSCRIBER_BYTES: usize = 48;
+/// The subscriptions of a node get this share of `memory-limit`.
+const MEMORY_SHARE: u64 = 4;
+
+const NO_ROOM: &str = "OOM subscriptions take a quarter of memory-limit; none was added: subscribe to fewer channels, or \
+                       raise memory-limit";
+
+/// The memory of one subscription. The only subscriber of a name on its core also pays for the name.
+fn subscription_bytes(name: &[u8], is_only_subscriber: bool) -> usize {
+    SUBSCRIBER_BYTES + if is_only_subscriber { NAME_OVERHEAD_BYTES + name.len() } else { 0 }
+}
 
 /// This core's subscribers, by channel or pattern.
 #[derive(Debug, Default)]
@@ -45,6 +60,21 @@ impl Listeners {
 }
 
 impl Core {
+    /// Checks that the node has memory for a client's further subscriptions. The error is the reply.
+    pub(super) fn check_room_to_subscribe(
+        &self,
+        client: &ClientState,
+        kind: Kind,
+        names: Args<'_>,
+    ) -> Result<(), &'static str> {
+        let known = &self.listeners.clients[kind as usize];
+        let is_new = |name: &[u8]| client.subscriptions.as_ref().is_none_or(|own| !own.names(kind).contains(name));
+        let new_names = names.iter().filter(|name| is_new(name));
+        let bytes: usize = new_names.map(|name| subscription_bytes(name, !known.contains_key(*name))).sum();
+        let bytes_max = self.node.config.memory_limit_bytes / MEMORY_SHARE;
+        if bytes > 0 && (self.node.audience.bytes() + bytes) as u64 > bytes_max { Err(NO_ROOM) } else { Ok(()) }
+    }
+
     /// Subscribes a client to a channel or pattern, unless it already is.
     pub fn subscribe(&mut self, (index, client): (u32, &mut ClientState), kind: Kind, name: &[u8]) {
         let subscriptions = &self.node.audience;
@@ -56,7 +86,9 @@ impl Core {
         let name = clients.get_key_value(name).map_or_else(|| Name::from(name), |(known, _)| Arc::clone(known));
         if own.names_mut(kind).insert(Arc::clone(&name)) {
             subscriptions.join(kind, &name);
-            let is_new = clients.entry(name).or_default().insert(index);
+            let subscribers = clients.entry(Arc::clone(&name)).or_default();
+            subscriptions.charge(subscription_bytes(&name, subscribers.is_empty()));
+            let is_new = subscribers.insert(index);
             assert!(is_new, "a client's subscription stands with its core exactly if it stands with the client");
         }
     }
@@ -71,6 +103,7 @@ impl Core {
         let clients = names.get_mut(name).expect("a client's subscription stands with its core");
         let was_there = clients.remove(&index);
         assert!(was_there, "a client's subscription stands with its core under the client's index");
+        self.node.audience.release(subscription_bytes(name, clients.is_empty()));
         if clients.is_empty() {
             names.remove(name);
         }

@@ -13,6 +13,7 @@ impl<D: Disk> Shard<D> {
         event_ids.age(core.now_us());
         let cores = usize::from(core.map.cores());
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
+        let connection_bytes = core.transactions.taken_bytes() + core.node.audience.bytes() / cores;
         let script_bytes = core.scripts.memory_bytes(core.map.cores());
         let cart_bytes = execution.cart_cache.bytes();
         let event_bytes = core.node.events.bytes() / cores
@@ -24,6 +25,7 @@ impl<D: Disk> Shard<D> {
         // One core may hold all working memory, and must not refuse writes because of that.
         let unread_bytes = budget.unread.total() / cores;
         let own_bytes = client_bytes.saturating_sub(core.reservations.unread_share)
+            + connection_bytes
             + script_bytes
             + cart_bytes
             + event_bytes

@@ -20,8 +20,10 @@ use crate::limits;
 
 /// Bytes charged per argument or watched key, in addition to its length.
 const OVERHEAD_BYTES: usize = 64;
+/// The same per key of a blocking pop, which waits in a table of the key's core.
+const BLOCKED_KEY_BYTES: usize = 1 << 10;
 
-/// The memory that all transactions of one core may take, and how much of it they take.
+/// The memory that all open transactions and blocking pops of one core may take, and how much of it they take.
 #[derive(Debug)]
 pub struct Budget {
     most: usize,
@@ -36,13 +38,17 @@ impl Budget {
         Arc::new(Self { most, taken: AtomicUsize::new(0), unwatched: Mutex::default() })
     }
 
+    pub(crate) fn taken_bytes(&self) -> usize {
+        self.taken.load(Ordering::Relaxed)
+    }
+
     /// Takes the stored names that ended transactions have watched.
     pub(crate) fn take_unwatched(&self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.unwatched.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// The part of the budget that one transaction takes until it is dropped.
+/// The part of the budget that one transaction or pop takes until it is dropped.
 #[derive(Debug, Default)]
 pub struct Share {
     of: Option<Arc<Budget>>,
@@ -59,15 +65,34 @@ impl Share {
             let most = limits::TRANSACTION_BYTES_MAX >> 20;
             return Err(format!("ERR the transaction is larger than {most} MiB: send its commands in several"));
         }
-        let is_large = self.bytes + bytes > limits::SESSION_INPUT_FREE_BYTES;
-        if is_large && budget.taken.load(Ordering::Relaxed) + bytes > budget.most {
+        if !self.try_take(budget, bytes) {
             return Err(
                 "OOM open transactions take too much of memory-limit: send smaller ones, or raise it".to_owned()
             );
         }
+        Ok(())
+    }
+
+    /// The memory of a pop on so many keys. It has its arguments twice, and so has the table of waiters. The error is the reply.
+    pub(crate) fn of_pop(budget: &Arc<Budget>, args: Args<'_>, keys: usize) -> Result<Self, &'static str> {
+        let bytes = 4 * args.iter().map(|argument| argument.len()).sum::<usize>() + keys * BLOCKED_KEY_BYTES;
+        let mut share = Self::default();
+        if !share.try_take(budget, bytes) {
+            return Err("OOM the keys of blocked clients take too much of memory-limit: name fewer keys, or raise it");
+        }
+        Ok(share)
+    }
+
+    /// Small shares may exceed the budget by half, so that a large one does not keep them out.
+    fn try_take(&mut self, budget: &Arc<Budget>, bytes: usize) -> bool {
+        let is_large = self.bytes + bytes > limits::SESSION_INPUT_FREE_BYTES;
+        let bytes_max = if is_large { budget.most } else { budget.most.saturating_add(budget.most / 2) };
+        if budget.taken_bytes() + bytes > bytes_max {
+            return false;
+        }
         self.of.get_or_insert_with(|| Arc::clone(budget)).taken.fetch_add(bytes, Ordering::Relaxed);
         self.bytes += bytes;
-        Ok(())
+        true
     }
 
     /// Reserves memory for a watched key: in the transaction, in this share, and on the key's core, which must retain the key.
@@ -183,12 +208,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_transactions_share_a_budget_and_small_ones_always_have_room() {
+    fn large_transactions_share_a_budget_and_leave_room_for_small_ones() {
         let (budget, value) = (Budget::new(1 << 20), vec![0; (1 << 20) - OVERHEAD_BYTES]);
         let (mut first, mut second) = (Share::default(), Share::default());
         assert_eq!(first.grow(&budget, &[&value]), Ok(()));
         assert!(second.grow(&budget, &[&value]).unwrap_err().starts_with("OOM "));
         assert_eq!(Share::default().grow(&budget, &[b"INCR", b"n"]), Ok(()));
+        let small = std::iter::from_fn(|| Share::of_pop(&budget, &[b"BLPOP", b"q", b"0"], 1).ok());
+        assert_eq!(small.collect::<Vec<_>>().len(), 498, "many small ones have a limit too");
         drop(first);
         assert_eq!(second.grow(&budget, &[&value]), Ok(()));
         let (endless, mut long) = (Budget::new(usize::MAX), Share::default());

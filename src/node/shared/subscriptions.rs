@@ -37,6 +37,8 @@ pub struct NodeSubscriptions {
     /// Clients of each core that subscribe to anything.
     clients: Box<[AtomicUsize]>,
     names: SubscribedNames,
+    /// The memory of all cores' subscriptions.
+    bytes: AtomicUsize,
 }
 
 /// How many clients subscribe to each name, by [`Kind`]. It is locked for one lookup or change, or to list the names.
@@ -52,7 +54,24 @@ impl SubscribedNames {
 impl NodeSubscriptions {
     /// Creates an empty registry.
     pub fn new(cores: u16) -> Self {
-        Self { clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(), names: SubscribedNames::default() }
+        Self {
+            clients: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
+            names: SubscribedNames::default(),
+            bytes: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn charge(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(before >= bytes, "the memory was counted");
     }
 
     /// A client of a core subscribes to its first name.

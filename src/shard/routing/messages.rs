@@ -155,6 +155,9 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(text) = messages::refusal(&self.requester.client, kind, names) {
             return self.refuse(&text);
         }
+        if let Err(text) = self.core.check_room_to_subscribe(&self.requester.client, kind, names) {
+            return self.refuse(text);
+        }
         let mut out = Vec::new();
         let index = self.requester.index;
         let client = &mut self.requester.client;

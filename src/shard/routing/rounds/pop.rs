@@ -37,6 +37,7 @@ use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
 use crate::commands::table::{Group, Row};
 use crate::commands::transaction::{Statement, Transaction, WithoutMajority};
+use crate::commands::transactions::Share;
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, blocking};
 use crate::config::runtime::TransactionMode;
@@ -187,6 +188,7 @@ pub(super) struct Pop {
     deadline_us: Option<u64>,
     is_blocked: bool,
     unblock: Option<Unblock>,
+    _memory: Share,
 }
 
 /// The blocked clients of a core.
@@ -343,6 +345,7 @@ impl MultiStepCommands {
 
 impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) -> DispatchResult {
+        let memory = Share::of_pop(&self.core.transactions, args, positions.len())?;
         let database = self.requester.client.database;
         let mut seen = BTreeSet::new();
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
@@ -389,6 +392,7 @@ impl<D: Disk> Dispatch<'_, D> {
             deadline_us,
             is_blocked: false,
             unblock: None,
+            _memory: memory,
         });
         if row.group == Group::Stream {
             let first = pop.begin_resolving(database, args, &positions);
