@@ -89,6 +89,9 @@ pub(crate) const LATE_VALIDATION_COUNTS: Bug = Bug::new("late-validation-counts"
 /// A transaction relies on a version in this node's copy that is not known to be chosen.
 pub(crate) const UNCHOSEN_COPY_READ: Bug = Bug::new("unchosen-copy-read");
 
+/// A standalone node commits a long command although its key has expired or was flushed while it ran, so the old value returns.
+pub(crate) const LONG_COMMAND_MISSES_CHANGE: Bug = Bug::new("long-command-misses-change");
+
 /// A transaction finds a key expired without a promise, so an extension that is under way can still succeed.
 pub(crate) const EXPIRED_COPY_READ: Bug = Bug::new("expired-copy-read");
 
@@ -120,6 +123,7 @@ const ALL: &[Bug] = &[
     EXPIRED_COPY_READ,
     PAUSES_ARE_UNLIMITED,
     REREADS_WAIT_FOR_TICK,
+    LONG_COMMAND_MISSES_CHANGE,
     LINKS_CARRY_NO_MARKERS,
     NEW_LINK_HAS_NO_MARKER,
     UNCONFIRMED_VIEW_IS_READ,

@@ -14,6 +14,8 @@ pub const MOVED_EVERY_MS: u64 = 1000;
 pub(crate) const MOVED_FOLLOWS_MS: u64 = 100;
 /// Replies one client may have outstanding before its next commands wait.
 pub const SESSION_OUTSTANDING_MAX: usize = 4096;
+/// The weight of one client's commands in flight above which its next one waits. Each argument and each KiB weighs one.
+pub(crate) const SESSION_WEIGHT_MAX: u16 = 8192;
 /// Transactions that one client may have in flight.
 pub(crate) const SESSION_TRANSACTIONS_MAX: usize = 1024;
 /// Bytes of the transactions that a core's clients have in flight. Above it further ones wait.
@@ -143,7 +145,9 @@ pub(crate) const REPEATING_REPLY_BYTES_MAX: usize = 64 << 20;
 pub(crate) const COMBINED_BYTES_MAX: usize = 256 << 20;
 /// Keys of one MSETNX, which sets them one after the other.
 pub const NEW_KEYS_MAX: usize = 10_000;
-/// Bytes of a core's commands that wait for an earlier command on their key. Above it the core takes no more requests.
+/// The commands that wait for an earlier command on their key get an eighth of their core's share of `memory-limit`, within
+/// these bounds. Above it the core takes no more requests.
+pub(crate) const QUEUED_COMMAND_BYTES_MIN: usize = 4 << 20;
 pub(crate) const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 /// Milliseconds without a reachable quorum after which a node closes the connections of Sentinel clients.
 pub(crate) const CUT_OFF_GRACE_MS: u64 = 1_000;

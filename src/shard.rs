@@ -80,6 +80,7 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::{Connected, CoreEvent, PeerCore};
 use clients::Clients;
 use core::Core;
+use core::time_slices::CommandSource;
 use execution::request::{Reply, ReplyTo, Request};
 use execution::scan::is_scan;
 use execution::{Answers, Execution};
@@ -176,13 +177,13 @@ impl<D: Disk> Shard<D> {
         self.time_requests(Duration::ZERO);
         self.core.set_time(now, self.execution.replication.read_clocks(now));
         self.core.counts.add(Metric::Turns, 1);
-        self.core.iteration_began_ns = self.core.stopwatch_ns();
+        self.core.begin_slices();
         self.clients.begin_turn();
         self.follow_users();
         if !self.core.cluster.is_standalone() {
             self.routing.mesh.limit_backlog(self.execution.window_size());
-            self.execution.step_worker(&mut self.core);
         }
+        self.execution.step_worker(&mut self.core);
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow_when_drained(&view);
             self.follow_event_classes();
@@ -256,7 +257,7 @@ impl<D: Disk> Shard<D> {
         }
         let must_wait = is_on_all_keys
             && self.execution.must_wait_for_keys(&self.core)
-            && !self.execution.only_others_await_memory(request.asker.client);
+            && !self.execution.only_others_wait_long(request.asker.client);
         if must_wait || !is_on_keys && self.execution.is_stalled() {
             assert_eq!(self.execution.stall(request.park(to)), Reply::Later, "it runs when there is room");
         } else if is_on_keys {
@@ -307,14 +308,15 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Retries the commands that stalled on full engine buffers or the in-flight limit, until one stalls again.
+    /// Retries the commands that stalled on full engine buffers or the in-flight limit, until one stalls again or
+    /// their time slice ends.
     fn retry_stalled(&mut self) {
         let mut waiting = self.execution.take_stalled();
         if waiting.is_empty() {
             return;
         }
         self.core.start_timing();
-        while !self.execution.is_stalled() {
+        while !self.execution.is_stalled() && self.core.has_time_for(CommandSource::Stalled) {
             let Some(parked) = waiting.pop_front() else { break };
             let args = parked.arguments();
             self.run_request(&Request::of(&parked, &args), parked.to);
@@ -380,7 +382,13 @@ impl<D: Disk> Shard<D> {
     /// Lets every command with more than so many arguments count as long.
     #[cfg(feature = "testing")]
     pub fn limit_short_commands(&mut self, arguments_max: usize) {
-        self.execution.worker.arguments_max = arguments_max;
+        self.core.slices.arguments_max = arguments_max;
+    }
+
+    /// Sets `time-slice`, also below the least that the setting takes.
+    #[cfg(feature = "testing")]
+    pub fn set_time_slice(&mut self, slice: Duration) {
+        self.core.runtime.time_slice = slice;
     }
 
     /// Lets a transaction count as large beyond so many keys, and its scripts pause after so many short passes.
@@ -626,7 +634,7 @@ impl<D: Disk> Shard<D> {
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
         let is_due = is_due || self.execution.transactions.has_due() || self.can_publish_events();
-        let is_due = is_due || self.execution.observers.tracking.has_due;
+        let is_due = is_due || self.execution.observers.tracking.has_due || self.core.slices.has_yielded;
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

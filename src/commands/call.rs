@@ -97,7 +97,7 @@ impl From<NotLoaded> for Stop {
 pub(crate) enum Halt {
     /// See [`NotLoaded`].
     NotLoaded,
-    /// Its script has used up its time on the core.
+    /// It reads much of a tree, or its script has used up its time on the core.
     NeedsThread,
     /// Its script has made a call that only a transaction serves.
     NeedsTransaction,
@@ -128,7 +128,7 @@ pub(crate) struct CollectionState {
     pub(crate) script_reader: u64,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
-    /// A script has stopped at the end of its time on the core.
+    /// A command has stopped because it would hold the core for too long.
     pub(super) needs_thread: bool,
     /// A script has stopped at a call that only a transaction serves, such as one on another key.
     pub(super) needs_transaction: bool,
@@ -539,8 +539,10 @@ fn run_again(call: &mut Call<'_>, handler: &mut Step<'_>, mut stop: Stop, random
             Stop::MissingInOther(other) => (&mut *call.others[other.0].source, Some(other.1)),
             Stop::NotLoaded => (&mut call.key, None),
         };
-        if let Some(missing) = missing {
-            source.load_pages(missing);
+        match missing {
+            Some(missing) if missing.exceeds_read_limit() => call.scope.collections.needs_thread = true,
+            Some(missing) => source.load_pages(missing),
+            None => {}
         }
         // Only the transaction or the script can undo the first edits of a nested command.
         let is_undone = !(call.scope.is_nested && call.edits_in_steps);

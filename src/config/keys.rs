@@ -248,6 +248,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "time-slice",
+        "how long a core [runs commands before it turns to other clients](performance.md#time-slices), 100 µs to 10 s",
+    ),
+    key(
+        "clients",
         "tracking-table-max-keys",
         "keys that a node [tracks](clients.md#client-side-caching); 0 is no limit",
     ),

@@ -36,6 +36,10 @@ impl ConfigLimits {
     pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
     /// The longest `coalesce-requests`.
     pub(crate) const COALESCE_MAX: Duration = Duration::from_millis(1);
+    /// The shortest `time-slice`.
+    pub(crate) const TIME_SLICE_MIN: Duration = Duration::from_micros(100);
+    /// The longest `time-slice`.
+    pub(crate) const TIME_SLICE_MAX: Duration = Duration::from_secs(10);
     /// The shortest `shed-after` other than 0.
     pub(crate) const SHED_AFTER_MIN: Duration = Duration::from_millis(1);
     /// The longest `shed-after`.

@@ -94,6 +94,7 @@ fn value(config: &Config, key: &str) -> String {
         "transactions" => runtime.transactions.name().to_owned(),
         "sentinel-master" => runtime.sentinel_master.name().to_owned(),
         "tracking-table-max-keys" => runtime.tracked_keys_max.to_string(),
+        "time-slice" => parse::format_duration_or_zero(runtime.time_slice),
         "coalesce-requests" => parse::format_duration_or_zero(runtime.coalesce_requests),
         "shed-after" => parse::format_duration_or_zero(runtime.shed_after),
         "stream-node-max-entries" => runtime.stream_block_entries.to_string(),

@@ -120,6 +120,16 @@ pub(super) fn coalesce_requests(raw: &Raw) -> Result<Duration, String> {
     }
 }
 
+pub(super) fn time_slice(raw: &Raw) -> Result<Duration, String> {
+    let slice = duration_or_zero(raw)?;
+    let (least, most) = (ConfigLimits::TIME_SLICE_MIN, ConfigLimits::TIME_SLICE_MAX);
+    if (least..=most).contains(&slice) {
+        Ok(slice)
+    } else {
+        Err(format!("{slice:?} is outside {least:?} to {most:?}; write for example 2ms"))
+    }
+}
+
 pub(super) fn shed_after(raw: &Raw) -> Result<Duration, String> {
     let limit = duration_or_zero(raw)?;
     let (least, most) = (ConfigLimits::SHED_AFTER_MIN, ConfigLimits::SHED_AFTER_MAX);

@@ -50,6 +50,8 @@ pub struct RuntimeConfig {
     pub(crate) shed_after: Duration,
     /// How long a busy core may let a request wait for others; zero = not at all.
     pub(crate) coalesce_requests: Duration,
+    /// How long an event-loop iteration runs the commands of one source.
+    pub(crate) time_slice: Duration,
     /// The keys that the node tracks for its clients; 0 = as many as fit the memory.
     pub(crate) tracked_keys_max: u32,
     /// The timeout of a script, in milliseconds.
@@ -196,6 +198,7 @@ impl Default for RuntimeConfig {
             sentinel_master: SentinelMaster::Any,
             shed_after: Duration::ZERO,
             coalesce_requests: Duration::from_micros(100),
+            time_slice: Duration::from_millis(2),
             tracked_keys_max: 1_000_000,
             script_ms_max: Limits::SCRIPT_MS,
             stream_block_entries: Limits::STREAM_BLOCK_ENTRIES,
@@ -241,6 +244,7 @@ impl RuntimeConfig {
             coalesce_requests: sources
                 .get("coalesce-requests", parse::coalesce_requests)?
                 .unwrap_or(default.coalesce_requests),
+            time_slice: sources.get("time-slice", parse::time_slice)?.unwrap_or(default.time_slice),
             tracked_keys_max: sources.get("tracking-table-max-keys", parse::count)?.unwrap_or(default.tracked_keys_max),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             stream_block_entries: sources

@@ -97,6 +97,7 @@ transactions = "per-key"
 sentinel-master = "zone"
 shed-after = "50ms"
 coalesce-requests = "20us"
+time-slice = "5ms"
 announce-host = "db-1.example.org"
 announce-port = 17379
 announce = "node"
@@ -340,6 +341,7 @@ fn quorums_follow_the_copies() {
         ("durable-quorum = 1\ndurability = \"memory\"", "nothing is ever on stable storage"),
         ("shed-after = \"2min\"", "120s is outside 1ms to 60s; 0 turns shedding off"),
         ("coalesce-requests = \"2ms\"", "2ms is more than 1ms"),
+        ("time-slice = 0", "0ns is outside 100µs to 10s"),
         ("shed-after = 50", "`50` is not a duration"),
         ("deadline = \"1ms\"", "outside 10ms to 60s"),
         ("replace-dead-after = \"5s\"", "5s is outside 60s to 2592000s: a restart must not move data; or off"),

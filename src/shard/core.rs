@@ -6,6 +6,7 @@ pub(super) mod notifier;
 pub(super) mod part_reply;
 pub(super) mod reservations;
 pub(super) mod surroundings;
+pub(super) mod time_slices;
 pub(super) mod timing;
 pub(super) mod tracer;
 pub(super) mod tracking_notice;
@@ -54,6 +55,7 @@ use crate::peers::DialRequest;
 use interception::Interception;
 use notifier::Notifier;
 use reservations::Reservations;
+use time_slices::TimeSlices;
 use timing::Completed;
 use tracer::Tracer;
 use tracking_notice::TrackingNotice;
@@ -182,6 +184,7 @@ pub struct Core {
     slow_threshold: SlowThreshold,
     /// The stopwatch's reading when this iteration began.
     pub(super) iteration_began_ns: u64,
+    pub(super) slices: TimeSlices,
     pub(super) stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
@@ -311,6 +314,7 @@ impl Core {
             tracking_notices: VecDeque::new(),
             slow_threshold: SlowThreshold::default(),
             iteration_began_ns: 0,
+            slices: TimeSlices::default(),
             stopwatch,
             command_started_ns: stopwatch(),
             random: u64::from(number) + 1,
@@ -495,10 +499,6 @@ impl Core {
 
     fn time(&mut self, number: usize, args: Args<'_>) {
         let threshold = self.runtime.slowlog_slower_than_us;
-        if !self.runtime.latency_tracking && threshold < 0 {
-            self.counts.command(FAMILIES[number], 0);
-            return self.latency.record(number, 0);
-        }
         let end = (self.stopwatch)();
         let nanos = end.saturating_sub(std::mem::replace(&mut self.command_started_ns, end));
         self.latency.record(number, if self.runtime.latency_tracking { nanos } else { 0 });

@@ -85,7 +85,7 @@ use annulus_object::value::transaction::IntentOutline;
 use annulus_object::{ObjectView, SiblingRef, value};
 use annulus_replica_store::ReplicaStore;
 
-use super::core::{Core, Now};
+use super::core::{Core, Now, quarter_of_memory};
 use super::slab::Slab;
 use crate::commands::draft::Change;
 use crate::limits;
@@ -219,6 +219,8 @@ pub struct Execution<D: Disk> {
     snapshot: SnapshotInbox,
     /// Commands that stalled on full engine buffers or the protocol's in-flight limit, in order.
     stalled: VecDeque<Parked>,
+    /// The bytes of the commands that may wait in key queues and for batches.
+    queued_bytes_max: usize,
     /// Since when only repair writes have been waiting for the log.
     repairs_since_us: Option<u64>,
     iterations: Iterations,
@@ -261,6 +263,8 @@ impl<D: Disk> Execution<D> {
             jobs: ExecutionJobs::new(),
             snapshot: SnapshotInbox::default(),
             stalled: VecDeque::new(),
+            queued_bytes_max: (quarter_of_memory(&core.node) / 2)
+                .clamp(limits::QUEUED_COMMAND_BYTES_MIN, limits::QUEUED_COMMAND_BYTES_MAX),
             repairs_since_us: None,
             iterations: Iterations::default(),
         }
@@ -437,6 +441,11 @@ impl<D: Disk> Execution<D> {
         is_on_key && !core.cluster.is_standalone() && self.has_room() && self.has_room_to_wait()
     }
 
+    /// The memory of the commands that wait for their key, and of the open batches.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queues.waiting_bytes() + self.tasks.bytes + self.local.open_bytes()
+    }
+
     /// A number that grows with each command whose reply waits for the log.
     #[inline]
     pub(super) fn commit_waiters(&self) -> usize {
@@ -462,7 +471,6 @@ impl<D: Disk> Execution<D> {
 
     /// Puts back the commands that were not retried, behind those that stalled again, which are older.
     pub fn stall_again(&mut self, mut waiting: VecDeque<Parked>) {
-        assert!(waiting.is_empty() || self.is_stalled(), "commands are requeued only behind a stalled one");
         self.stalled.append(&mut waiting);
     }
 

@@ -33,8 +33,8 @@ impl<D: Disk> Shard<D> {
         execution.engine_mut().set_outside_bytes(own_bytes + core.node.page_budget.mean_bytes() + unread_bytes);
         let gathered_bytes = routing.gathers.held_bytes();
         let (waiting_reads, served_bytes) = execution.replication.large_reads();
-        let stored_bytes =
-            execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * (gathered_bytes + served_bytes);
+        let passing_bytes = execution.queued_bytes() + REPLY_COPIES * (gathered_bytes + served_bytes);
+        let stored_bytes = execution.engine().memory_bytes() - unread_bytes + passing_bytes;
         budget.stored.update(&mut core.reservations.stored_share, stored_bytes);
         budget.gathered.update(&mut core.reservations.gathered_share, gathered_bytes);
         if budget.is_full_of_parts() {

@@ -6,6 +6,7 @@ use annulus_engine::Disk;
 use smallvec::SmallVec;
 
 use super::Shard;
+use super::core::time_slices::CommandSource;
 use super::execution::Answers;
 use super::execution::request::ReplyTo;
 use super::routing::forwarded::Forwarded;
@@ -45,8 +46,10 @@ impl<D: Disk> Shard<D> {
                     None => break,
                     Some(mesh::Message::Client(socket)) => adopt(socket),
                     Some(mesh::Message::Batch(batch)) => {
-                        self.last_served_core = core;
-                        self.serve_requests(core, &batch);
+                        let served_bytes = self.serve_requests(core, &batch);
+                        if served_bytes < batch.len() {
+                            return self.routing.mesh.put_back(core, batch, served_bytes);
+                        }
                         self.routing.mesh.recycle(core, batch);
                     }
                 }
@@ -65,32 +68,37 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    fn serve_requests(&mut self, sender: u16, batch: &Batch) {
+    /// Runs requests until their time slice ends, and returns the offset of the first that is left.
+    fn serve_requests(&mut self, sender: u16, batch: &Batch) -> usize {
         assert_ne!(sender, self.core.number, "a core sends itself nothing through the mesh");
         self.core.unpublished = true;
         self.is_mesh_next = false;
         self.core.start_timing();
         let mut offset = 0;
         loop {
-            let mut ahead: SmallVec<[Forwarded<'_>; AHEAD_MAX]> = SmallVec::new();
+            let mut ahead: SmallVec<[(usize, Forwarded<'_>); AHEAD_MAX]> = SmallVec::new();
             while ahead.len() < AHEAD_MAX
                 && let Some((request, next)) = batch.request(offset)
             {
-                offset = next;
-                self.core.counts.add(Metric::MeshReceived, 1);
                 let mut forwarded = Forwarded::parse(sender, request);
                 forwarded.key = forwarded.row.key_argument_in(&forwarded.args).map(|at| {
                     let key = forwarded.args[at];
                     let partition = request.flags.partition();
                     self.execution.key(key, partition)
                 });
-                ahead.push(forwarded);
+                ahead.push((offset, forwarded));
+                offset = next;
             }
             if ahead.is_empty() {
-                return;
+                return offset;
             }
-            self.execution.warm(|| ahead.iter().filter_map(|forwarded| forwarded.key.as_ref()));
-            for forwarded in &ahead {
+            self.execution.warm(|| ahead.iter().filter_map(|(_, forwarded)| forwarded.key.as_ref()));
+            for (start, forwarded) in &ahead {
+                if !self.core.has_time_for(CommandSource::OtherCores) {
+                    return *start;
+                }
+                self.last_served_core = sender;
+                self.core.counts.add(Metric::MeshReceived, 1);
                 self.run_request(&forwarded.request(), forwarded.to);
             }
         }

@@ -2,7 +2,7 @@
 //! decides the order; `execution/window.rs` decides how much capacity a core of a cluster has.
 //!
 //! A connection waits when the admission window is full, the disk is behind, another core has a backlog, or the
-//! event-loop iteration has run for [`PHASE_NS`]. A standalone node applies that time limit only if `shed-after` is set.
+//! time slice for input has ended (`core/time_slices.rs`). The waiting connections get a slice of their own, and so does shedding.
 //! Only the commands of clients are shed, never the requests of other nodes.
 //!
 //! Invariant: a command is shed only after the event-loop iteration has used up its capacity.
@@ -19,8 +19,6 @@ use crate::node::telemetry::metrics::Metric;
 const QUANTUM: usize = 64;
 /// The same on a standalone node. Its commands are so cheap that a send for every 64 replies would slow it down.
 const STANDALONE_QUANTUM: usize = 1024;
-/// The time that an event-loop iteration spends on each of: new input, waiting connections, and shedding.
-const PHASE_NS: u64 = 10_000_000;
 /// Shedding is logged when it begins after a pause of this length.
 const LOG_AFTER: Duration = Duration::from_secs(10);
 
@@ -29,17 +27,16 @@ impl<D: Disk> Shard<D> {
     /// except with one command if it has no other in flight. The caller closes the reserve that this may open.
     #[inline]
     pub(super) fn admit_arrival(&mut self, index: u32) -> Allowance {
-        // Deep pipelines are fastest if they run where they were received. A standalone node gives that up only to shed.
-        let is_timed = !self.core.cluster.is_standalone() || !self.core.runtime.shed_after.is_zero();
-        let has_time =
-            !is_timed || self.core.timing_started_ns().saturating_sub(self.core.iteration_began_ns) < PHASE_NS;
+        let has_time = self.core.has_time_for_input();
         if has_time && self.clients.waiting.is_empty() && !self.execution.is_stalled() && !self.execution.has_backlog()
         {
             return Allowance::UNLIMITED;
         }
         let session = self.clients.session(index);
         let is_idle = session.waiting_since_ns.is_none() && session.requester.replies.outstanding() == 0;
-        let overtakes = is_idle && (self.core.cluster.is_standalone() || self.execution.open_reserve());
+        let overtakes = is_idle
+            && self.core.has_time_for_single_commands()
+            && (self.core.cluster.is_standalone() || self.execution.open_reserve());
         Allowance::Commands(usize::from(overtakes))
     }
 
@@ -63,14 +60,14 @@ impl<D: Disk> Shard<D> {
 
     fn run_quanta(&mut self) {
         let quantum = if self.core.cluster.is_standalone() { STANDALONE_QUANTUM } else { QUANTUM };
-        let end_ns = self.core.stopwatch_ns() + PHASE_NS;
+        self.core.renew_input_slice();
         while self.has_capacity()
             && let Some(grant) = self.clients.next_waiting(quantum)
         {
             let commands = self.resume_session(grant.index, Some(Allowance::Commands(grant.commands)));
             self.clients.waiting.charge(grant, commands);
             self.is_mesh_next = true;
-            if self.core.stopwatch_ns() >= end_ns {
+            if !self.core.has_time_for_input() {
                 return;
             }
         }
@@ -80,11 +77,11 @@ impl<D: Disk> Shard<D> {
     fn shed_late(&mut self) {
         let before = self.core.counts.get(Metric::CommandsShed);
         let waiting = self.clients.waiting.len();
-        let end_ns = self.core.stopwatch_ns() + PHASE_NS;
+        self.core.renew_input_slice();
         for _ in 0..waiting {
             let Some(index) = self.clients.next_late(&self.core) else { break };
             self.resume_session(index, Some(Allowance::Shed));
-            if self.core.stopwatch_ns() >= end_ns {
+            if !self.core.has_time_for_input() {
                 break;
             }
         }

@@ -11,6 +11,7 @@ mod cache;
 mod clients;
 mod cluster;
 mod collections;
+mod connection_memory;
 mod copies;
 mod data_commands;
 mod databases;
@@ -37,6 +38,7 @@ mod sentinel;
 mod several_keys;
 mod support;
 mod surveys;
+mod time_slices;
 mod timing;
 mod transactions;
 mod two_cores;
@@ -72,6 +74,12 @@ const RECEIVE_BYTES: usize = 16 << 10;
 thread_local! {
     /// It stands still unless a test moves it.
     static STOPWATCH_NS: Cell<u64> = const { Cell::new(0) };
+    /// The time that each reading takes.
+    static STOPWATCH_STEP_NS: Cell<u64> = const { Cell::new(0) };
+}
+
+fn read_stopwatch() -> u64 {
+    STOPWATCH_NS.replace(STOPWATCH_NS.get() + STOPWATCH_STEP_NS.get())
 }
 
 /// Small segments, so that a test's disk is small.
@@ -223,7 +231,7 @@ impl Cluster {
             let engine = block_on(Engine::open(disk.clone(), config)).unwrap();
             let life =
                 Life { session: node_id << 32 | u64::from(incarnation) << 16 | u64::from(core), earlier_actor: None };
-            let shard = Shard::new(Arc::clone(&node), engine, mesh, life, || STOPWATCH_NS.get());
+            let shard = Shard::new(Arc::clone(&node), engine, mesh, life, read_stopwatch);
             Core { shard, disk, free: Vec::new(), next_connection: 0 }
         });
         let cores = cores.collect();

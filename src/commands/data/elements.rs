@@ -25,6 +25,8 @@ const SCANNED_AT_ONCE: usize = 512;
 const SCAN_STEPS_MAX: usize = 16;
 /// A step of a tree's scan returns about this many elements at most, whatever its COUNT.
 const SCANNED_IN_TREE_MAX: usize = 10_000;
+/// A reply with so many elements of a tree is written at once on the core, also within a transaction.
+const SHORT_REPLY_MAX: usize = 16 << 10;
 
 /// Whether an argument is this option.
 pub(crate) fn is(argument: &[u8], option: &str) -> bool {
@@ -161,7 +163,11 @@ pub(crate) fn write_range_of(
         open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write, expired_at_ms });
         return Err(Stop::NotLoaded);
     }
-    let mut elements = collection.range(ranks)?;
+    let mut elements = match collection {
+        // So short a reply is no work for a separate thread.
+        Elements::Paged(tree) if ranks.len() <= short_max.min(SHORT_REPLY_MAX) => tree.range(ranks)?,
+        _ => collection.range(ranks)?,
+    };
     match from {
         _ if let Some(now_ms) = expired_at_ms => elements
             .filter(|element| Field::of(element.value).is_live(now_ms))

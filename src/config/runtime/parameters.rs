@@ -166,6 +166,11 @@ const PARAMETERS: &[Parameter] = &[
         |runtime, value| read_count(value, 0, Limits::SECONDS_MAX).map(|value| runtime.tcp_keepalive_s = value),
     ),
     hot(
+        "time-slice",
+        |_, runtime| parse::format_duration_or_zero(runtime.time_slice),
+        |runtime, value| parse::time_slice(&Raw::Text(value.to_owned())).map(|value| runtime.time_slice = value),
+    ),
+    hot(
         "timeout",
         |_, runtime| runtime.timeout_s.to_string(),
         |runtime, value| read_count(value, 0, Limits::SECONDS_MAX).map(|value| runtime.timeout_s = value),

@@ -203,12 +203,17 @@ pub fn run<D: Disk>(
     }
 }
 
-/// Runs or sheds a command, and charges it to the session's allowance. Returns the reason if it has to wait.
+/// Runs or sheds a command, and charges it to the session's allowance, which also ends with the time slice. Returns the
+/// reason if the command has to wait.
 #[inline(always)]
 fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
     let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
     *left -= 1;
-    dispatch.run_in_order(args, known)
+    let blocked = dispatch.run_in_order(args, known);
+    if !dispatch.core.has_time_for_input() {
+        dispatch.requester.allowance = Allowance::Commands(0);
+    }
+    blocked
 }
 
 /// Runs the inline command that the parser holds. Returns the reason if it has to wait.

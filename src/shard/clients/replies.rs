@@ -16,6 +16,8 @@ use crate::shard::execution::request::Reply;
 const HELD_SLACK_BYTES: usize = 64 << 10;
 /// The bytes of held and outstanding replies at which the client's next command waits.
 const EXPECTED_BYTES_MAX: usize = 1 << 20;
+/// A request with less weight is light.
+const LIGHT_WEIGHT: usize = 16;
 
 /// The outcome of a command, as its reply reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +56,8 @@ enum Slot {
         is_muted: bool,
         /// The index of its label.
         label: Option<u16>,
+        /// Its part of [`Replies::weight`].
+        weight: u16,
     },
     Held {
         start: usize,
@@ -88,6 +92,8 @@ pub struct Replies {
     first_slot: u32,
     /// Slots that are not filled.
     outstanding: usize,
+    /// The weight of their requests. Light ones do not count, because their number limits them.
+    weight: usize,
     /// Bytes of filled slots, with gaps where replies have left.
     held: Vec<u8>,
     /// Bytes of filled slots.
@@ -131,6 +137,18 @@ impl Replies {
     pub(crate) fn label_last(&mut self, new: RequestLabel) {
         if let Some(Slot::Missing { label: label @ None, .. }) = self.slots.back_mut() {
             *label = Some(u16::try_from(self.labels.insert(new)).expect("outstanding requests are bounded"));
+        }
+    }
+
+    /// Counts the last request, if its reply is outstanding, against [`limits::SESSION_WEIGHT_MAX`].
+    #[inline]
+    pub(crate) fn weigh_last(&mut self, arguments: usize, bytes: usize) {
+        let new = arguments + (bytes >> 10);
+        if new >= LIGHT_WEIGHT
+            && let Some(Slot::Missing { weight: weight @ 0, .. }) = self.slots.back_mut()
+        {
+            *weight = u16::try_from(new).unwrap_or(u16::MAX);
+            self.weight += usize::from(*weight);
         }
     }
 
@@ -220,7 +238,7 @@ impl Replies {
 
     #[inline]
     fn defer(&mut self, is_muted: bool) {
-        self.slots.push_back(Slot::Missing { arrived_ns: self.arrived_ns, is_muted, label: None });
+        self.slots.push_back(Slot::Missing { arrived_ns: self.arrived_ns, is_muted, label: None, weight: 0 });
         self.outstanding += 1;
         self.deferred += 1;
         assert!(self.outstanding <= self.slots.len(), "every reply that is outstanding has its place");
@@ -243,7 +261,9 @@ impl Replies {
     pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<ReplyKind> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
-        let Slot::Missing { arrived_ns, is_muted, label } = self.slots[index] else { panic!("a slot is filled once") };
+        let Slot::Missing { arrived_ns, is_muted, label, weight } = self.slots[index] else {
+            panic!("a slot is filled once")
+        };
         if index > 0 {
             self.maybe_close_gaps();
         }
@@ -261,6 +281,7 @@ impl Replies {
         let bytes = target.len() - start;
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
+        self.weight -= usize::from(weight);
         self.last_bytes = bytes;
         self.completed.add(arrived_ns, 1);
         if let Some(label) = label {
@@ -338,11 +359,12 @@ impl Replies {
         self.sending_bytes + self.bytes()
     }
 
-    /// Whether the outstanding replies are too many, or too large if they resemble the last one.
+    /// Whether the outstanding requests are too many or too heavy, or their replies too large if they resemble the last one.
     #[inline]
     pub(super) fn expects_too_much(&self) -> bool {
         self.outstanding > 1
             && (self.outstanding >= limits::SESSION_OUTSTANDING_MAX
+                || self.weight > limits::SESSION_WEIGHT_MAX.into()
                 || self.held_bytes + self.outstanding * self.last_bytes > EXPECTED_BYTES_MAX)
     }
 

@@ -41,7 +41,7 @@ use crate::commands::failures;
 use crate::commands::paged::OpenTree;
 use crate::commands::read_object::ReadObject;
 use crate::commands::table::refusals::OLD_FORMAT;
-use crate::commands::table::{self, Command};
+use crate::commands::table::{self, Command, Route};
 use crate::commands::unit;
 use crate::config::EventClasses;
 use crate::limits;
@@ -53,6 +53,8 @@ use crate::shard::core::reservations::REPLY_COPIES;
 
 /// A long command that keeps lacking pages lets other rounds in after so many runs.
 const RUNS_PER_LEASE: u16 = 4;
+/// Reading so many consecutive elements of a tree takes about as long as the work for one argument.
+const READ_ELEMENTS_PER_ARGUMENT: usize = 4;
 /// Each round sends and stores a tree's whole root, so the batch of a large one runs for longer.
 const LARGE_ROOT_BYTES: usize = 8 << 10;
 const LARGE_ROOT_RUNS: Duration = Duration::from_millis(5);
@@ -72,7 +74,7 @@ pub(super) enum Missing {
     Fold,
     /// The obstacle of this tree, whose root depends on this commit.
     Tree(Box<OpenTree>, Option<Commit>),
-    /// More time than the core gives a script. The command runs again as a long one.
+    /// More time than the core gives a command. The command runs again as a long one.
     Time,
     /// A separate thread for this command.
     Thread(Box<LongCommand>),
@@ -102,6 +104,8 @@ pub(super) struct Batch<'a, D: Disk> {
     pub(super) tree_map: Option<Vec<u8>>,
     /// The next command, which has run on a separate thread already.
     finished: Option<Box<LongCommand>>,
+    /// A long command may leave the batch for that thread.
+    may_detach: bool,
     pub(super) observers: &'a mut Observers,
 }
 
@@ -151,6 +155,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             birth: None,
             tree_map: None,
             finished: None,
+            may_detach: true,
             observers,
         }
     }
@@ -180,6 +185,14 @@ impl<'a, D: Disk> Batch<'a, D> {
         self.observers.waiters.ahead_of(request)
     }
 
+    /// Lets a command stop as a long one if it reads much of a tree. Scripts have a time limit instead.
+    #[inline(always)]
+    fn limit_reads(&mut self, core: &Core, request: &Request<'_>) {
+        if self.may_detach && request.row.route != Route::Script {
+            self.source.limit_reads(core.slices.arguments_max.saturating_mul(READ_ELEMENTS_PER_ARGUMENT));
+        }
+    }
+
     /// Runs the first command. Its change may refer to its arguments, which saves SET a copy.
     #[inline(always)]
     pub(super) fn run_first(
@@ -191,7 +204,9 @@ impl<'a, D: Disk> Batch<'a, D> {
     ) -> Result<(), Missing> {
         let waiters = self.consult_observers(core, request);
         let reply_start = out.len();
+        self.limit_reads(core, request);
         let ran = run_handler(core, request, &mut self.source, waiters, out).map(|change| self.change = change);
+        self.source.lift_read_limit();
         if self.observers.may_track(request) {
             self.track(core, request, false);
         }
@@ -224,6 +239,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             None => run_handler(core, request, draft, waiters, out),
             Some(mut command) => command.finish(core, out),
         };
+        self.limit_reads(core, request);
         let result = self.edit(core.now.unix_ms, |draft| {
             let change = match &mut growth {
                 None => command(core, draft, out)?,
@@ -240,6 +256,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             }
             Ok(())
         });
+        self.source.lift_read_limit();
         if self.observers.may_track(request) {
             self.track(core, request, was_changed);
         }
@@ -284,8 +301,12 @@ impl<'a, D: Disk> Batch<'a, D> {
         let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
         let is_inseparable = round.is_in_doubt() && (round.tasks.len() > 1 || folds);
         let slice = if is_inseparable { core.scripts.slice.take() } else { None };
+        let may_detach = match self.mode {
+            CommitMode::Local => !self.source.key.has_failed_read(),
+            _ => core.scripts.slice.is_some(),
+        };
+        self.may_detach = may_detach;
         let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
-        let may_detach = core.scripts.slice.is_some();
         core.scripts.slice = core.scripts.slice.or(slice);
         let count = match ran {
             Ok(0) => return Err(Missing::Memory),
@@ -317,7 +338,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Prepares a long command for its thread, unless it has another obstacle than pages that are in the core's memory.
     #[cold]
     fn detach(&mut self, core: &mut Core, task: &mut Task) -> Option<Box<LongCommand>> {
-        if !task.is_long {
+        if !task.is_long || self.mode == CommitMode::Local && self.source.key.record().is_err() {
             return None;
         }
         if let Some(open) = self.source.tree() {
@@ -398,7 +419,9 @@ impl<'a, D: Disk> Batch<'a, D> {
 
     fn ends_before(&mut self, core: &Core, task: &Task, began_ns: u64, own_writes: &OwnWrites) -> bool {
         let has_large_edits = self.has_large_edits();
-        let Some(object) = &self.source.object else { return has_large_edits };
+        let Some(object) = &self.source.object else {
+            return has_large_edits || core.timing_started_ns().saturating_sub(began_ns) > core.time_slice_ns();
+        };
         // The read has looked for the writes of the first task's connection only.
         let client = task.target().options.client;
         let hash = self.source.key.key.hash;
@@ -429,10 +452,12 @@ impl<'a, D: Disk> Batch<'a, D> {
                 // The write was admitted before, and its client will get that reply. Its scripts have ended in time.
                 let fullness = self.fullness.take();
                 let slice = core.scripts.slice.take();
+                let may_detach = std::mem::take(&mut self.may_detach);
                 let command = task.command().expect("a client has written");
                 let result = command.with(|request| self.run(core, request, &mut Vec::new()));
                 self.fullness = fullness;
                 core.scripts.slice = slice;
+                self.may_detach = may_detach;
                 result
             }
             TaskKind::Checkpoint => {
@@ -468,7 +493,10 @@ impl<'a, D: Disk> Batch<'a, D> {
         if let Some(mut command) = task.finished.take() {
             self.source.resume(command.take_tree());
             self.finished = Some(command);
-        } else if task.is_long && core.scripts.slice.is_some() {
+            if self.mode == CommitMode::Local {
+                self.source.key.note_commit();
+            }
+        } else if task.is_long && self.may_detach {
             return Err(Halt::NotLoaded);
         }
         let mut out = std::mem::take(&mut core.collections.reply);

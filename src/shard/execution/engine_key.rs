@@ -70,6 +70,17 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         without_deferred(record)
     }
 
+    pub(super) fn has_failed_read(&self) -> bool {
+        matches!(self.fetched, Some(Err(_)))
+    }
+
+    /// Records the commit of the key's state, for a command that has run on a copy of it.
+    pub(super) fn note_commit(&mut self) {
+        if let Found::Absent { after } | Found::Here { after, .. } = self.engine.find(self.key, self.now_ms) {
+            self.after = after;
+        }
+    }
+
     /// Records the commit that a "key is absent" reply depends on.
     fn note_absent(&mut self) {
         if let Found::Absent { after } = self.engine.find(self.key, self.now_ms) {

@@ -19,14 +19,15 @@ use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task};
 use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;
+use super::worker::is_long;
 use super::{Answers, Execution, Fetched, escalation};
 use crate::commands::draft::{Change, Unloaded};
 use crate::commands::table::{Access, Command, Route};
 use crate::commands::{failures, unit};
 use crate::config::EventClasses;
-use crate::limits;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::shard::core::Core;
+use crate::shard::core::time_slices::CommandSource;
 
 #[inline]
 fn count_use(usage: &mut KeyspaceUsage, request: &Request<'_>) {
@@ -101,7 +102,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn has_room_to_wait(&self) -> bool {
-        self.queues.waiting_bytes() + self.tasks.bytes < limits::QUEUED_COMMAND_BYTES_MAX || self.local.is_gate_closed
+        self.queues.waiting_bytes() + self.tasks.bytes < self.queued_bytes_max || self.local.is_gate_closed
     }
 
     /// Starts a command on its back end. `fetched` is the record that its last run had to wait for.
@@ -122,7 +123,7 @@ impl<D: Disk> Execution<D> {
             let may_be_held = core.cluster.is_standalone() || self.local.has_open();
             let is_held = || match self.tasks.state(hash) {
                 Some(BatchState::Loading) => self.operations.are_writes_awaited(hash),
-                state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked)),
+                state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked | BatchState::Running)),
             };
             if may_be_held && is_held() {
                 return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
@@ -133,16 +134,32 @@ impl<D: Disk> Execution<D> {
         match self.tasks.state(hash) {
             None | Some(BatchState::Open(_)) if !is_free => Err(Blocked::Behind),
             Some(BatchState::Open(_)) => self.join_local(core, request, to, out),
-            // A read need not wait for the tasks of other connections. But a transaction may show on other cores already.
-            Some(state) if !is_free || request.access() != Access::Read || matches!(state, BatchState::Locked) => {
-                if position == Position::Last && !self.has_room_to_wait() {
-                    return Err(Blocked::NoRoom);
-                }
-                self.queues.start(id, Mode::Round, position).ok_or(Blocked::Behind)?;
-                Ok(self.propose(core, request, to, out))
+            // A read need not wait for the tasks of other connections. But a transaction may show on other cores already, and a
+            // long command takes effect as of the time at which it began.
+            Some(BatchState::Locked | BatchState::Running) => self.queue_local(core, request, position, to, out),
+            Some(_) if !is_free || request.access() != Access::Read => {
+                self.queue_local(core, request, position, to, out)
             }
+            _ if is_long(core, request) => self.queue_local(core, request, position, to, out),
             _ => self.begin_local(core, request, fetched, to, out),
         }
+    }
+
+    /// Makes a command of a standalone node a task of its key.
+    #[inline(never)]
+    fn queue_local(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        position: Position,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Result<Reply, Blocked> {
+        if position == Position::Last && !self.has_room_to_wait() {
+            return Err(Blocked::NoRoom);
+        }
+        self.queues.start(request.queue(), Mode::Round, position).ok_or(Blocked::Behind)?;
+        Ok(self.propose(core, request, to, out))
     }
 
     /// Goes on with a running command that could not end at once: as a reply in steps, or as a task of its key.
@@ -212,9 +229,7 @@ impl<D: Disk> Execution<D> {
             }
             // Such a command need not read its own key, so a blind run would do all its work.
             Some(_) if combines() && mode == Mode::Round => self.propose(core, request, to, out),
-            Some(Access::Read) if combines() && self.worker.is_long(request) => {
-                self.queue_task(core, request, to, true)
-            }
+            Some(Access::Read) if combines() && is_long(core, request) => self.queue_task(core, request, to, true),
             // Its key is its only argument, so a blind run would find no error.
             Some(Access::Exact | Access::Delete) if request.args.len() == 2 => {
                 core.start_timing();
@@ -308,12 +323,16 @@ impl<D: Disk> Execution<D> {
     /// Starts the commands at the front of the ready queues.
     pub(super) fn resume_queues(&mut self, core: &mut Core, answers: &mut impl Answers) {
         for _ in 0..self.queues.ready_count() {
-            let Some(id) = self.has_room().then(|| self.queues.next_ready()).flatten() else { return };
+            if !self.has_room() || !core.has_time_for(CommandSource::KeyQueues) {
+                return;
+            }
+            let Some(id) = self.queues.next_ready() else { return };
             self.resume(core, answers, id, None);
         }
     }
 
-    /// Starts a queue's commands until one is blocked. `fetched` is the record that the first one has waited for.
+    /// Starts a queue's commands until one is blocked, or their time slice ends. `fetched` is the record that the first one
+    /// has waited for.
     pub(super) fn resume(
         &mut self,
         core: &mut Core,
@@ -347,6 +366,9 @@ impl<D: Disk> Execution<D> {
             // Otherwise each script of a pipeline would take all later ones back from the key's tasks.
             if escalation::is_likely(core, &first.command) {
                 self.queues.make_exclusive(id);
+            }
+            if self.queues.has_waiting(id) && !core.has_time_for(CommandSource::KeyQueues) {
+                return self.queues.retry_later(id);
             }
         }
     }

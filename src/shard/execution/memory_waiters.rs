@@ -197,10 +197,12 @@ impl<D: Disk> Execution<D> {
         true
     }
 
-    /// Whether all unfinished commands are those of other clients, and wait for memory. A command on all keys runs before
-    /// them, because the whole core would wait with it.
-    pub(in crate::shard) fn only_others_await_memory(&self, client: u64) -> bool {
-        let mut commands = Vec::new();
+    /// Whether all unfinished commands are those of other clients, and wait for memory or for a long command. A command on all
+    /// keys runs before them, because the whole core would wait with it.
+    pub(in crate::shard) fn only_others_wait_long(&self, client: u64) -> bool {
+        let (long_keys, running) = self.worker.batches();
+        let waiting = long_keys.flat_map(|hash| &self.tasks.get(hash).waiting);
+        let mut commands: Vec<_> = running.chain(waiting).filter_map(Task::command).collect();
         for waiter in self.memory_waiters.values() {
             match waiter {
                 MemoryWaiter::Command(command) => commands.push(command),

@@ -63,7 +63,7 @@ use super::task::{CommitMode, Origin, Task, TaskKind, take_batch};
 use super::task_queues::{BatchState, TRIES_MAX, TaskQueues};
 use super::transaction::CleanupWaiter;
 use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
-use super::worker::RUN_NS_MAX;
+use super::worker::{RUN_NS_MAX, is_long};
 use super::write_set::WriteSet;
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
@@ -74,6 +74,7 @@ use crate::commands::table::{self, Access, Command};
 use crate::commands::unit;
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
+use crate::shard::core::time_slices::CommandSource;
 use crate::shard::jobs::Sender;
 
 /// Maximum number of keys whose acceptor state is prefetched before their rounds begin.
@@ -242,20 +243,19 @@ impl<D: Disk> Execution<D> {
             return Reply::Ready;
         }
         let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
-        let is_long = self.worker.is_long(request);
         let mut task = Task::of(request, least_mode, to);
         task.is_on_collection = is_on_collection;
-        task.is_long = is_long;
+        task.is_long = is_long(core, request);
         self.push_command(core, task);
         Reply::Later
     }
 
-    /// Begins the batches that are due, up to the in-flight limit.
+    /// Begins the batches that are due, up to the in-flight limit and the end of their time slice.
     pub(super) fn begin_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
         if self.tasks.due().len() > 1 && self.has_room_for(1) {
             self.replication.prefetch_promises(self.tasks.due().take(PREFETCHED_MAX));
         }
-        while self.tasks.due().len() > 0 && self.has_room_for(1) {
+        while self.tasks.due().len() > 0 && self.has_room_for(1) && core.has_time_for(CommandSource::Batches) {
             let hash = self.tasks.next_due().expect("a key is due");
             self.begin_batch(core, answers, hash);
         }

@@ -24,6 +24,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, discard_reply}
 use super::task::{CommitMode, TaskKind, take_batch};
 use super::task_queues::BatchState;
 use super::waiting::CommitWaiters;
+use super::worker::is_long;
 use super::{Answers, Applied, Execution, Fetched};
 use crate::commands::call::{self};
 use crate::commands::data::{self, Outcome};
@@ -40,8 +41,6 @@ use crate::shard::core::reservations::REPLY_COPIES;
 const RECENT: usize = 64;
 /// With memory durability, writing a collection of at most these bytes costs less than keeping its batch open.
 const COPIED_BYTES_MAX: usize = 1024;
-/// Bytes of drafts and replies beyond which no batch stays open. Beyond twice as many no command joins one.
-const OPEN_BYTES_MAX: usize = 64 << 20;
 
 /// Whether a command answers from the record that it has requested. The root of a tree would be out of date.
 fn reads_string(request: &Request<'_>) -> bool {
@@ -76,6 +75,8 @@ pub(in crate::shard) struct LocalBatches {
     stalled: Vec<u128>,
     /// The collections that this iteration has written, direct-mapped.
     recent: Vec<u128>,
+    /// The drafts and replies of the open batches. Beyond half of what queued commands may take, no further batch stays open.
+    /// Beyond all of it, no command joins one.
     bytes: usize,
     /// Counts the commands that have run in open batches.
     pub(super) commands: usize,
@@ -91,6 +92,10 @@ impl LocalBatches {
     #[inline]
     pub(super) fn has_open(&self) -> bool {
         !self.open.is_empty()
+    }
+
+    pub(super) fn open_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Has a key's batch repeated when the engine may have room.
@@ -205,7 +210,7 @@ impl<D: Disk> Execution<D> {
             // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
             if local.is_busy(key.hash, &batch.change, engine.durability())
                 && !local.is_closing
-                && local.bytes < OPEN_BYTES_MAX
+                && local.bytes < self.queued_bytes_max / 2
                 && (engine.takes_new_keys() || only_removes(&batch.change))
             {
                 let change = batch.change;
@@ -277,7 +282,7 @@ impl<D: Disk> Execution<D> {
                 }
                 Ok(Reply::Later)
             }
-            Missing::Fold | Missing::Tree(..) if self.has_room() => {
+            Missing::Fold | Missing::Tree(..) | Missing::Time if self.has_room() => {
                 self.queues.start(request.queue(), Mode::Round, Position::First).ok_or(Blocked::Behind)?;
                 Ok(self.postpone(core, request, missing, to))
             }
@@ -290,7 +295,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Adds a command to its key's open batch. The command waits for the commit instead if it needs the stored key or
-    /// further pages, or if the key has expired meanwhile.
+    /// further pages, if it is long, or if the key has expired meanwhile.
     pub(super) fn join_local(
         &mut self,
         core: &mut Core,
@@ -303,7 +308,8 @@ impl<D: Disk> Execution<D> {
         let reply_start = out.len();
         let open = self.tasks.of(key.hash).open_batch();
         if request.needs_version()
-            || self.local.bytes >= 2 * OPEN_BYTES_MAX
+            || is_long(core, request)
+            || self.local.bytes >= self.queued_bytes_max
             || matches!(open.change, Change::Set { expires_at_ms, .. } if data::has_expired(expires_at_ms, now_ms))
         {
             return Err(Blocked::NoRoom);
@@ -420,6 +426,7 @@ impl<D: Disk> Execution<D> {
         let committed = ran.and_then(|()| batch.commit(core, &[]));
         drop(batch);
         match committed {
+            Err(Missing::Thread(command)) => self.detach_local(core, round, fetched, command),
             Err(missing) => self.suspend(core, answers, round, missing),
             Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.tasks.retry_one_by_one(round),
             Ok(committed) => {

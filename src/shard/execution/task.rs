@@ -180,8 +180,8 @@ pub(super) fn take_batch(waiting: &mut VecDeque<Task>, mode: CommitMode) -> VecD
     let first = &waiting[0];
     let can_share = |task: &&Task| match mode {
         _ if task.is_solo || first.is_solo => false,
-        CommitMode::Local => task.is_local,
         _ if task.is_long || first.is_long => false,
+        CommitMode::Local => task.is_local,
         _ => task.least_mode <= mode && task.target().options.consistency == first.target().options.consistency,
     };
     let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();

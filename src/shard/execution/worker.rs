@@ -1,8 +1,9 @@
-//! Runs long commands of a cluster node on a separate thread, one at a time for each core. A core that ran them itself
-//! would lose the lease of its Paxos round, and then its links. A standalone node has neither, and runs them on the core,
-//! except a script that has to pause for its keys.
+//! Runs long commands on a separate thread, one at a time for each core. A core that ran them itself would keep its other
+//! clients waiting. In a cluster it would also lose the lease of its Paxos round, and then its links. The other commands on the
+//! key wait meanwhile.
 //!
-//! A command is long if it brings very many elements, or if its first run, which is discarded, has shown that.
+//! A command is long if it brings very many elements, or if its first run, which is discarded, has shown that: it was about to
+//! read much of a tree, or its script has used up its time. A standalone node gives scripts no such time limit.
 //!
 //! Invariant: the core renews a round's lease only while its command runs. A round that waits for the thread has none.
 
@@ -14,14 +15,16 @@ use annulus_cluster::base::limits::Limits;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_engine::Disk;
+use annulus_object::Clock;
 
 use super::long_command::LongCommand;
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
-use super::task::CommitMode;
+use super::task::{CommitMode, Task};
 use super::task_queues::{BatchState, TaskQueues};
 use super::transaction::LongPass;
-use super::{Answers, Execution};
+use super::{Answers, Execution, Fetched};
+use crate::bugs;
 use crate::commands::call::Halt;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
 use crate::commands::{failures, unit};
@@ -33,8 +36,6 @@ use crate::shard::core::Core;
 const SCRIPT_SLICE: Duration = Duration::from_millis(100);
 /// A batch that has held the core for this long is repeated, because its lease may end before its write arrives.
 pub(super) const RUN_NS_MAX: u64 = 200_000_000;
-/// A command with more arguments is long.
-const ARGUMENTS_MAX: usize = 1 << 15;
 /// An argument that holds a whole collection counts as one for each so many bytes.
 const ELEMENT_BYTES: usize = 16;
 /// The interval between the renewals of a round that waits for the thread, or for an intent.
@@ -42,6 +43,30 @@ pub(super) const RENEWAL_US: u64 = 100_000;
 
 // A round learns at its renewal, up to a tick late, that its acceptors drain. After the drain its write would end in doubt.
 const _: () = assert!(Limits::ACCEPT_WAIT_US > RENEWAL_US + limits::TICK.as_micros() as u64);
+
+/// Whether a command's arguments show that it is long.
+#[inline(always)]
+pub(super) fn is_long(core: &Core, request: &Request<'_>) -> bool {
+    let arguments_max = core.slices.arguments_max;
+    let has_collections = request.row.name == "restore" || unit::has_excerpts(request.row, request.args);
+    let elements = || request.args.iter().map(|argument| argument.len() / ELEMENT_BYTES).sum::<usize>();
+    request.args.len() > arguments_max || has_collections && elements() > arguments_max
+}
+
+/// The batch whose command runs on the thread.
+enum Held {
+    Replicated(Box<HeldRound>),
+    Local(Box<HeldLocalBatch>),
+}
+
+/// Such a batch of a standalone node.
+struct HeldLocalBatch {
+    round: Round,
+    /// The clock of the key's value; `None` if it had none.
+    clock: Option<Clock>,
+    /// The record that it has read from the disk.
+    fetched: Option<Fetched>,
+}
 
 /// A round that waits between its read and its write, and the result of its read.
 pub(super) struct HeldRound {
@@ -111,9 +136,8 @@ enum Waiting {
 pub(in crate::shard) struct Worker {
     /// The command that the driver has yet to start.
     pub(in crate::shard) next: Option<LongJob>,
-    pub(in crate::shard) arguments_max: usize,
     is_busy: bool,
-    held: Option<Box<HeldRound>>,
+    held: Option<Held>,
     waiting: VecDeque<Waiting>,
     script_bytes: usize,
     /// The key whose turn has come, and until when the thread waits for its prepare.
@@ -122,27 +146,21 @@ pub(in crate::shard) struct Worker {
 
 impl Worker {
     pub(super) fn new() -> Self {
-        Self {
-            next: None,
-            arguments_max: ARGUMENTS_MAX,
-            is_busy: false,
-            held: None,
-            waiting: VecDeque::new(),
-            script_bytes: 0,
-            reserved: None,
-        }
+        Self { next: None, is_busy: false, held: None, waiting: VecDeque::new(), script_bytes: 0, reserved: None }
     }
 
     pub(super) fn is_idle(&self) -> bool {
         !self.is_busy && self.waiting.is_empty()
     }
 
-    /// Whether a command's arguments show that it is long.
-    #[inline]
-    pub(super) fn is_long(&self, request: &Request<'_>) -> bool {
-        let has_collections = request.row.name == "restore" || unit::has_excerpts(request.row, request.args);
-        let elements = || request.args.iter().map(|argument| argument.len() / ELEMENT_BYTES).sum::<usize>();
-        request.args.len() > self.arguments_max || has_collections && elements() > self.arguments_max
+    /// The keys whose batch runs on the thread or waits for it, and the tasks of the batch that runs.
+    pub(super) fn batches(&self) -> (impl Iterator<Item = u128>, impl Iterator<Item = &Task>) {
+        let running = if let Some(Held::Local(held)) = &self.held { Some(&held.round) } else { None };
+        let waiting = self.waiting.iter().filter_map(|waiting| match waiting {
+            Waiting::Batch(hash) => Some(*hash),
+            Waiting::Pass(_) | Waiting::Script(_) => None,
+        });
+        (waiting.chain(running.map(|round| round.hash)), running.into_iter().flat_map(|round| &round.tasks))
     }
 
     /// Queues a script without a key, or appends the refusal.
@@ -202,7 +220,38 @@ impl<D: Disk> Execution<D> {
         round: Round,
         object: &ReadObject<'_>,
         reach: Reach,
+        command: Box<LongCommand>,
+    ) {
+        self.hand_over(core, round, command, |core, round| {
+            Held::Replicated(Box::new(HeldRound::new(core, round, object, reach)))
+        });
+    }
+
+    /// The same on a standalone node. `fetched` is the record that the batch has waited for.
+    pub(super) fn detach_local(
+        &mut self,
+        core: &mut Core,
+        round: Round,
+        fetched: Option<&Fetched>,
+        command: Box<LongCommand>,
+    ) {
+        let clock = self.clock_of_key(core, &round);
+        let fetched = fetched.cloned();
+        self.hand_over(core, round, command, |_, round| {
+            Held::Local(Box::new(HeldLocalBatch { round, clock, fetched }))
+        });
+    }
+
+    fn clock_of_key(&self, core: &Core, round: &Round) -> Option<Clock> {
+        self.engine().describe(&round.target().key, core.now.unix_ms).map(|found| found.clock)
+    }
+
+    fn hand_over(
+        &mut self,
+        core: &mut Core,
+        round: Round,
         mut command: Box<LongCommand>,
+        hold: impl FnOnce(&Core, Round) -> Held,
     ) {
         assert_eq!(round.tasks.len(), 1, "a long command shares no batch");
         if self.worker.is_busy || self.worker.reserved.is_some_and(|(hash, _)| hash != round.hash) {
@@ -211,15 +260,25 @@ impl<D: Disk> Execution<D> {
             return self.worker.repeat_when_free(&mut self.tasks, round);
         }
         self.tasks.of(round.hash).enter(BatchState::Running);
-        self.worker.held = Some(Box::new(HeldRound::new(core, round, object, reach)));
+        self.worker.held = Some(hold(core, round));
         self.worker.start(core, Work::Command(command));
     }
 
-    /// Runs in each event-loop iteration of a cluster node.
+    /// Runs in each event-loop iteration.
     #[inline]
     pub(in crate::shard) fn step_worker(&mut self, core: &mut Core) {
-        core.scripts.slice = Some(SCRIPT_SLICE);
-        if let Some((prepare, hash)) = self.worker.held.as_mut().and_then(|held| held.take_renewal(core)) {
+        if !core.cluster.is_standalone() {
+            core.scripts.slice = Some(SCRIPT_SLICE);
+        }
+        if !self.worker.is_idle() || self.worker.reserved.is_some() {
+            self.step_busy_worker(core);
+        }
+    }
+
+    fn step_busy_worker(&mut self, core: &mut Core) {
+        if let Some(Held::Replicated(held)) = &mut self.worker.held
+            && let Some((prepare, hash)) = held.take_renewal(core)
+        {
             self.renew_lease(core, prepare, hash);
         }
         let is_loading = |hash| matches!(self.tasks.state(hash), Some(BatchState::Due | BatchState::Loading));
@@ -250,7 +309,48 @@ impl<D: Disk> Execution<D> {
             core.count_call(done.command.row, &done.command.arguments(), &reply);
             return answers.reply(core, done.command.to, &reply);
         };
-        let HeldRound { mut round, object, reach, read_ms, .. } = *held;
+        match held {
+            Held::Replicated(held) => self.finish_replicated(core, answers, *held, done),
+            Held::Local(held) => self.finish_local(core, answers, *held, done),
+        }
+        self.worker.pass_thread(core, &mut self.tasks);
+    }
+
+    /// Commits the result of a standalone node's command, unless its key has changed meanwhile: by an expiry, a FLUSHALL, an
+    /// eviction or a failed log write.
+    fn finish_local(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        held: HeldLocalBatch,
+        done: Box<LongCommand>,
+    ) {
+        let HeldLocalBatch { mut round, clock, fetched } = held;
+        let hash = round.hash;
+        self.tasks.of(hash).enter(BatchState::Loading);
+        if !core.cluster.is_standalone() {
+            // The node has joined others, and writes only through them.
+            return self.tasks.retry(hash, round.tasks);
+        }
+        if self.clock_of_key(core, &round) != clock && !bugs::LONG_COMMAND_MISSES_CHANGE.is_on() {
+            if self.discard_run(core, answers, &mut round) {
+                self.worker.repeat_when_free(&mut self.tasks, round);
+            }
+            return;
+        }
+        round.tasks[0].finished = Some(done);
+        self.tasks.put_back(hash, round.tasks);
+        self.run_local_tasks(core, answers, hash, fetched.as_ref());
+    }
+
+    fn finish_replicated(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        held: HeldRound,
+        done: Box<LongCommand>,
+    ) {
+        let HeldRound { mut round, object, reach, read_ms, .. } = held;
         self.tasks.of(round.hash).enter(BatchState::Loading);
         let current = without_removed(
             &object,
@@ -273,6 +373,5 @@ impl<D: Disk> Execution<D> {
         }
         round.tasks[0].finished = Some(done);
         self.run_and_commit(core, answers, round, object, reach);
-        self.worker.pass_thread(core, &mut self.tasks);
     }
 }

@@ -274,6 +274,8 @@ impl SpareBuffers {
 struct Neighbour {
     requests_out: Producer<Message>,
     requests_in: Consumer<Message>,
+    /// The rest of a batch from `requests_in`, for which the last time slice was too short.
+    unserved: Option<Batch>,
     replies_out: Producer<Message>,
     replies_in: Consumer<Message>,
     envelopes_out: Producer<Vec<CoreMessage>>,
@@ -473,7 +475,15 @@ impl Mesh {
 
     /// The next message of requests from a core.
     pub fn next_requests(&mut self, core: u16) -> Option<Message> {
-        self.neighbour(core).requests_in.pop().ok()
+        let neighbour = self.neighbour(core);
+        neighbour.unserved.take().map(Message::Batch).or_else(|| neighbour.requests_in.pop().ok())
+    }
+
+    /// Makes a batch's requests from `offset` on the next message from their core.
+    pub(in crate::shard) fn put_back(&mut self, core: u16, mut batch: Batch, offset: usize) {
+        batch.bytes.drain(..offset);
+        let earlier = self.neighbour(core).unserved.replace(batch);
+        assert!(earlier.is_none(), "a core's batches are served one at a time");
     }
 
     /// The next batch of replies from a core.
@@ -497,7 +507,8 @@ impl Mesh {
 
     /// True when nothing has arrived.
     pub fn is_quiet(&self) -> bool {
-        !self.has_replies() && self.neighbours.iter().flatten().all(|neighbour| neighbour.requests_in.is_empty())
+        let has_requests = |neighbour: &Neighbour| neighbour.unserved.is_some() || !neighbour.requests_in.is_empty();
+        !self.has_replies() && !self.neighbours.iter().flatten().any(has_requests)
     }
 
     /// True when replies or messages of transactions have arrived.
@@ -532,6 +543,7 @@ impl Ends {
         Some(Neighbour {
             requests_out: self.requests_out?,
             requests_in: self.requests_in?,
+            unserved: None,
             replies_out: self.replies_out?,
             replies_in: self.replies_in?,
             envelopes_out: self.envelopes_out?,

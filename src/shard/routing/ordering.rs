@@ -181,10 +181,12 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let outstanding_before = self.requester.replies.outstanding();
         let commit_waiters_before = self.execution.commit_waiters();
+        let request_bytes = known.raw.map_or(0, <[u8]>::len);
         let destination = self.dispatch(args, known);
         let is_deferred = self.requester.replies.outstanding() > outstanding_before;
         if is_deferred {
             self.label_deferred(row, args);
+            self.requester.replies.weigh_last(args.len(), request_bytes);
         } else if let Some(duration_ns) = self.core.slow_duration_ns(self.requester.replies.arrived_ns) {
             self.note_slow(row, args, duration_ns);
         }

@@ -74,19 +74,22 @@ impl<'a> Elements<'a> {
     pub fn at(self, rank: usize) -> Result<Element<'a>, Missing> {
         match self {
             Self::Packed(packed) => Ok(packed.at(rank)),
-            Self::Paged(tree) => tree.at(rank),
+            Self::Paged(tree) => tree.charge_descents(1).and_then(|()| tree.at(rank)),
         }
     }
 
     /// The elements at some ranks.
     pub fn at_all(self, ranks: &[usize]) -> Result<Vec<Element<'a>>, Missing> {
-        if let Self::Paged(tree) = self
-            && ranks.is_sorted()
-        {
+        let tree = match self {
+            Self::Packed(packed) => return Ok(ranks.iter().map(|rank| packed.at(*rank)).collect()),
+            Self::Paged(tree) => tree,
+        };
+        tree.charge_descents(ranks.len())?;
+        if ranks.is_sorted() {
             return tree.at_ascending(ranks);
         }
         let mut found = Vec::with_capacity(ranks.len());
-        Missing::gather(ranks.iter().map(|rank| self.at(*rank).map(|element| found.push(element))))?;
+        Missing::gather(ranks.iter().map(|rank| tree.at(*rank).map(|element| found.push(element))))?;
         Ok(found)
     }
 
@@ -95,7 +98,14 @@ impl<'a> Elements<'a> {
     pub fn range(self, ranks: Range<usize>) -> Result<ElementRange<'a>, Missing> {
         match self {
             Self::Packed(packed) => Ok(ElementRange::new(smallvec![(packed, ranks)])),
-            Self::Paged(tree) => tree.range(ranks),
+            Self::Paged(tree) => {
+                tree.charge_range(ranks.len())?;
+                let range = tree.range(ranks)?;
+                if range.leaves.len() > 1 {
+                    tree.charge_bytes(range.leaves.iter().map(|(leaf, _)| leaf.packed().len()).sum())?;
+                }
+                Ok(range)
+            }
         }
     }
 

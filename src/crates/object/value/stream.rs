@@ -150,7 +150,10 @@ impl<'a> Stream<'a> {
     fn get(self, key: &Prefix) -> Result<Option<Record<'a>>, Missing> {
         let found = match self.elements {
             Elements::Packed(packed) => search(packed, key.bytes()).1,
-            Elements::Paged(tree) => tree.path_to_record(key.bytes())?.1,
+            Elements::Paged(tree) => {
+                tree.charge_descents(1)?;
+                tree.path_to_record(key.bytes())?.1
+            }
         };
         Ok(found.and_then(Record::decode))
     }

@@ -30,6 +30,7 @@ mod node;
 mod order;
 mod patch;
 mod read;
+mod read_limit;
 mod redo_log;
 mod root;
 mod salvage;
@@ -52,6 +53,7 @@ use node::Node;
 use order::Order;
 pub use order::cursor_of;
 use patch::{Change, ChangedRanges};
+use read_limit::ReadLimit;
 use redo_log::RedoLog;
 pub use root::{RootHeader, RootId, describe_page, describe_segment, has_long_log, header_of_root, page_version};
 pub(super) use root::{summary_of_root, type_of_root};
@@ -276,6 +278,7 @@ pub struct Tree {
     drops_missing_segments: bool,
     undo: UndoLog,
     has_all_ranks: bool,
+    read_limit: ReadLimit,
 }
 
 impl Tree {
@@ -301,6 +304,7 @@ impl Tree {
             drops_missing_segments: false,
             undo: UndoLog::default(),
             has_all_ranks: false,
+            read_limit: ReadLimit::default(),
         }
     }
 

@@ -46,6 +46,8 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) watched_version: Option<Box<Version>>,
     /// See [`Pagination::merges`].
     pub(in crate::shard::execution) merges: bool,
+    /// See [`Tree::limit_reads`]. It holds anew each time that a command asks for the tree.
+    read_limit: usize,
 }
 
 impl<'a, D: Disk> TreeSource<'a, D> {
@@ -65,6 +67,21 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             generation: 0,
             watched_version: None,
             merges: false,
+            read_limit: usize::MAX,
+        }
+    }
+
+    /// Limits the reads of the next command. [`TreeSource::lift_read_limit`] follows.
+    #[inline(always)]
+    pub(in crate::shard::execution) fn limit_reads(&mut self, elements: usize) {
+        self.read_limit = elements;
+    }
+
+    #[inline(always)]
+    pub(in crate::shard::execution) fn lift_read_limit(&mut self) {
+        self.read_limit = usize::MAX;
+        if let Some(open) = &mut self.open {
+            open.tree.limit_reads(usize::MAX);
         }
     }
 
@@ -297,6 +314,7 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         let open = self.open.as_mut().expect("a current tree is open");
         open.never_waits = self.never_waits || self.has_waited;
         open.overfull_log_bytes_max = overfull_log_bytes_max;
+        open.tree.limit_reads(self.read_limit);
         Ok(Some(Content::Tree(&open.tree)))
     }
 

@@ -34,11 +34,13 @@ type SimulatedShard = Shard<MemoryDisk>;
 
 thread_local! {
     static STOPWATCH_NS: Cell<u64> = const { Cell::new(0) };
+    static STOPWATCH_STEP_NS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The steady clock of the core whose turn runs. It stands still during the turn.
+/// The steady clock of the core whose turn runs. It stands still during the turn, except that in a run with short time slices
+/// each reading takes a nanosecond.
 pub(super) fn stopwatch_ns() -> u64 {
-    STOPWATCH_NS.get()
+    STOPWATCH_NS.replace(STOPWATCH_NS.get() + STOPWATCH_STEP_NS.get())
 }
 
 pub(super) fn micros(duration: Duration) -> Instant {
@@ -161,6 +163,7 @@ impl World {
         self.tally.turns += 1;
 
         STOPWATCH_NS.set(clock.steady_us * 1000);
+        STOPWATCH_STEP_NS.set(self.long_commands.time_slice.is_some().into());
         shard.begin_turn(Now { unix_ms: clock.unix_ms, steady_ns: clock.steady_us * 1000 });
         let more_comes = !inputs.is_empty() && self.timing.one_in(8);
         for input in inputs {

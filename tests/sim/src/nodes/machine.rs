@@ -530,6 +530,9 @@ impl World {
             if let Some(arguments_max) = self.long_commands.arguments_max {
                 shard.limit_short_commands(arguments_max);
             }
+            if let Some(slice) = self.long_commands.time_slice {
+                shard.set_time_slice(slice);
+            }
             if let Some((leased_keys, short_passes)) = self.long_commands.small_transactions {
                 shard.limit_small_transactions(leased_keys, short_passes);
             }

@@ -219,6 +219,10 @@ impl Nodes {
 fn spawn(mut node: Command, group: &Group, ports: &[u16], port: u16, stem: &Path) -> Result<Process, String> {
     node.args(format!("serve --cores 1 --listen 127.0.0.1:{port} {}", group.flags).split(' '));
     node.args(["--http", &format!("127.0.0.1:{}", port + server::METRICS_OFFSET)]);
+    // Valgrind is so slow that time slices would end where they do not on the bare machine.
+    let config = stem.with_extension("toml");
+    std::fs::write(&config, "time-slice = '10s'\n").map_err(|error| format!("{}: {error}", config.display()))?;
+    node.arg("--config").arg(config);
     node.arg("--data").arg(stem.with_extension("data"));
     if group.nodes > 1 {
         let secret = stem.with_extension("secret");

@@ -24,6 +24,18 @@ fn cluster_with_limit(arguments_max: usize) -> (World, [Client; 3]) {
     (world, clients)
 }
 
+/// The same for a standalone node with one core, and three of its clients.
+fn standalone() -> (World, [Client; 3]) {
+    let mut world = World::scripted(Shape { founders: 1, machines: 1, ..three_nodes() });
+    world.long_commands.arguments_max = Some(4);
+    world.long_commands.fixed_duration = Some(3 * SECOND);
+    world.machines[0].cores = 1;
+    world.start(0);
+    world.run_to("the start", |world| world.unsettled(1).is_none()).unwrap();
+    let clients = std::array::from_fn(|_| world.client(0, 0));
+    (world, clients)
+}
+
 fn begin(world: &mut World, client: Client, command: &str) {
     let before = world.count(Metric::LongCommands);
     world.say(client, command);
@@ -151,4 +163,49 @@ fn scripts_that_are_long_only_together_move_to_the_thread() {
     let endless = "EVAL repeat(type)(1)until(false) 1 k; ".repeat(6);
     begin(&mut world, clients[0], &format!("MULTI; {endless}EXEC"));
     assert_eq!(world.receive(clients[0], 8)[7].matches("-BUSY The script").count(), 6);
+}
+
+#[test]
+fn a_standalone_node_serves_other_keys_beside_a_long_command() {
+    let (mut world, [long, same_key, other]) = standalone();
+    begin(&mut world, long, "RPUSH k a b c; LLEN k");
+    world.say(same_key, "RPUSH k d");
+    assert_eq!(world.ask(other, "INCR other; DBSIZE; KEYS *"), [":1", ":1", "*1 $5 other"]);
+    assert_eq!((world.replies(long), world.replies(same_key)), (vec![], vec![]));
+    assert_eq!(world.receive(long, 2), [":3", ":3"]);
+    assert_eq!(world.receive(same_key, 1), [":4"]);
+    assert_eq!(world.count(Metric::LongCommands), 1);
+}
+
+#[test]
+fn a_command_that_reads_much_of_a_tree_moves_to_the_thread() {
+    for (mut world, [client, ..]) in [standalone(), cluster()] {
+        for member in 0..100 {
+            world.ask(client, &format!("ZADD k {member} member{member}"));
+        }
+        assert_eq!(world.ask(client, "ZSCORE k member7; ZCARD k"), ["$1 7", ":100"]);
+        assert_eq!(world.count(Metric::LongCommands), 0);
+        for command in ["DUMP k", "SORT k ALPHA", "ZRANDMEMBER k 50", "ZPOPMIN k 50"] {
+            let before = world.count(Metric::LongCommands);
+            let reply = world.ask_last(client, command);
+            assert!(!reply.starts_with('-') && world.count(Metric::LongCommands) > before, "{command}: {reply}");
+        }
+        assert_eq!(world.ask(client, "ZRANGE k 0 0; ZCARD k"), ["*1 $8 member50", ":50"]);
+    }
+}
+
+#[test]
+fn a_standalone_long_command_brings_back_no_value_that_has_gone_meanwhile() {
+    let length = |removal: &str| {
+        let (mut world, [long, other, _]) = standalone();
+        world.ask(long, "RPUSH k old; PEXPIRE k 1000");
+        begin(&mut world, long, "MULTI; RPUSH k new; PERSIST k; EXEC");
+        world.ask(other, removal);
+        world.run_to("the removal", |world| world.ask(other, "KEYS *") == ["*0"]).unwrap();
+        world.receive(long, 4);
+        world.ask_last(long, "LLEN k")
+    };
+    assert_eq!(["PING", "FLUSHALL"].map(length), [":1"; 2]);
+    let _on = annulus::deliberate_bug("long-command-misses-change").unwrap().switch_on();
+    assert_eq!(["PING", "FLUSHALL"].map(length), [":2"; 2]);
 }

@@ -1,0 +1,45 @@
+//! No event-loop iteration runs all that a client has sent.
+
+use super::*;
+use crate::commands::table;
+
+const COMMANDS: usize = 300;
+
+/// Lets each command take at least half of the default `time-slice`.
+fn slow_down_commands() {
+    STOPWATCH_STEP_NS.set(1_000_000);
+}
+
+#[test]
+fn a_pipeline_of_slow_commands_lets_other_clients_take_turns() {
+    // With two cores the pipeline arrives through the queue between them.
+    for cores in [1, 2] {
+        let mut cluster = Cluster::new(cores, 1 << 20);
+        let owner = usize::from(cores - 1);
+        let [heavy, light] = [0, owner].map(|core| cluster.connect(core));
+        let [counter, absent] = [0, 1].map(|number| key_of(1, number));
+        slow_down_commands();
+        cluster.say(heavy, &format!("INCR {counter};").repeat(COMMANDS));
+        cluster.turns(0, 1);
+        cluster.say(light, &format!("GET {absent}"));
+        cluster.turns(owner, 3);
+        assert_eq!(cluster.replies(light), ["$-1|"]);
+        let writes = cluster.cores[owner].shard.core.latency.calls(table::lookup(b"incr").unwrap().number());
+        assert!((1..20).contains(&writes), "{writes} commands have run before the GET's reply");
+        cluster.settle();
+        let counts: Vec<_> = (1..=COMMANDS).map(|count| format!(":{count}|")).collect();
+        assert_eq!(cluster.replies(heavy), counts);
+    }
+}
+
+#[test]
+fn a_connection_has_few_heavy_commands_in_flight() {
+    let mut cluster = Cluster::new(2, 1 << 20);
+    let client = cluster.connect(0);
+    let key = key_of(1, 0);
+    cluster.say(client, &format!("RPUSH {key}{};", " x".repeat(998)).repeat(50));
+    cluster.turns(0, 10);
+    assert_eq!(cluster.cores[0].shard.clients.session(0).requester.replies.outstanding(), 9);
+    cluster.settle();
+    assert_eq!(cluster.replies(client).pop().unwrap(), format!(":{}|", 50 * 998));
+}
