@@ -127,6 +127,16 @@ impl Pagination {
     }
 }
 
+/// Refuses a write that adds too many bytes to a collection.
+#[inline]
+pub(super) fn check_growth(growth: usize, bytes_max: usize) -> Result<(), Stop> {
+    if growth > bytes_max {
+        let text = "(proto-max-bulk-len); nothing was changed: send fewer elements at once";
+        return Err(format!("ERR one write adds at most {bytes_max} bytes to a collection {text}").into());
+    }
+    Ok(())
+}
+
 /// The pending entries of a stream count as no growth for a full node, and need pages all the same.
 fn may_have_grown(new: value::Collection<'_>) -> bool {
     new.is_stream() || !value::only_removes(new.packed())
@@ -347,10 +357,7 @@ impl OpenTree {
     pub(super) fn reserve(&mut self, growth: usize, needs_room: bool, bytes_max: usize) -> Result<(), Stop> {
         // A sorted set has each member twice.
         let growth = growth << u8::from(self.tree.of_type() == CollectionType::SortedSet);
-        if growth > bytes_max {
-            let text = "(proto-max-bulk-len); nothing was changed: send fewer elements at once";
-            return Err(format!("ERR one write adds at most {bytes_max} bytes to a collection {text}").into());
-        }
+        check_growth(growth, bytes_max)?;
         // One transaction may fill the log, because no checkpoint can begin before it ends.
         let log_bytes = self.tree.log_bytes();
         let is_full = log_bytes > self.paging.log_bytes_max()

@@ -12,6 +12,7 @@ use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::{End, check_reply_bytes, is};
+use crate::commands::paged::check_growth;
 
 /// XAUTOCLAIM looks at so many pending entries for each one that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
@@ -138,6 +139,8 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
             repeated_bytes += reply_bytes(entry.unwrap_or_default());
             check_reply_bytes(repeated_bytes)?;
         }
+        // Each id adds the names of the group and the consumer twice, so a short command can ask for gigabytes.
+        check_growth(claims.edits.added_bytes(), call.scope.value_bytes_max)?;
     }
     claims.write_claimed(&mut call.reply)?;
     let needs_room = claims.consumer.needs_room(stream, claims.options.is_forced, call.scope.value_bytes_max)?;

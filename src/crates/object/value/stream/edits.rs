@@ -13,6 +13,11 @@ const SPLICES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub struct Edits {
     records: BTreeMap<Prefix, Option<Vec<u8>>>,
+    added_bytes: usize,
+}
+
+fn stored_bytes(record: Option<&Vec<u8>>) -> usize {
+    record.map_or(0, |record| record.len() + Element::OVERHEAD_BYTES)
 }
 
 impl Edits {
@@ -21,12 +26,18 @@ impl Edits {
         let key = record.key();
         let mut encoded = key.bytes().to_vec();
         record.encode_value(&mut encoded);
-        self.records.insert(key, Some(encoded));
+        self.insert(key, Some(encoded));
     }
 
     /// Removes the record with this one's key.
     pub fn remove(&mut self, record: Record<'_>) {
-        self.records.insert(record.key(), None);
+        self.insert(record.key(), None);
+    }
+
+    fn insert(&mut self, key: Prefix, record: Option<Vec<u8>>) {
+        self.added_bytes += stored_bytes(record.as_ref());
+        let replaced = self.records.insert(key, record).flatten();
+        self.added_bytes -= stored_bytes(replaced.as_ref());
     }
 
     /// Writes a pending entry in place of `old`, and updates the index by consumer.
@@ -55,7 +66,7 @@ impl Edits {
     /// An upper bound of the bytes that they add.
     #[must_use]
     pub fn added_bytes(&self) -> usize {
-        self.records.values().flatten().map(|record| record.len() + Element::OVERHEAD_BYTES).sum()
+        self.added_bytes
     }
 
     fn iter(&self) -> impl Iterator<Item = (&[u8], Option<Element<'_>>)> + Clone {
