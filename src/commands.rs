@@ -25,6 +25,7 @@ pub(crate) mod paged;
 pub(crate) mod read_object;
 pub mod server;
 pub mod session;
+pub(crate) mod steps;
 pub mod table;
 pub(crate) mod transaction;
 pub mod unit;

@@ -126,6 +126,8 @@ pub(crate) struct CollectionState {
     pub(crate) field_expiry: ExpiryContext,
     /// The last client whose script on one key has called a read-only command, for CLIENT TRACKING.
     pub(crate) script_reader: u64,
+    /// While a command runs that may take steps: the progress of those before this one. See [`super::steps`].
+    pub(crate) progress: Option<Vec<u8>>,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
     /// A command has stopped because it would hold the core for too long.
@@ -164,6 +166,7 @@ impl CollectionState {
         Self {
             random,
             additions: self.additions.as_ref().map(|_| Vec::new()),
+            progress: None,
             reply: Vec::new(),
             needs_thread: false,
             needs_transaction: false,

@@ -560,6 +560,7 @@ impl<D: Disk> Execution<D> {
                 }
             }
             engine::Event::Failed(commit) => {
+                self.local.failed_commits += 1;
                 self.trees.on_commit_of_trees(commit, false);
                 self.transactions.on_log_commit(commit, false);
                 core.notifier.on_log_commit(commit, false);

@@ -12,6 +12,7 @@
 mod blocks;
 mod budget;
 mod claim;
+mod consumer_removal;
 mod entries;
 mod groups;
 mod ids;
@@ -121,7 +122,7 @@ static XGROUP: &[Row] = rows! { Stream:
         => data(groups::create_consumer, Exact, "key group consumer", ONE, "Adds a consumer to a group.")
         .access(RW | INSERT);
     "xgroup|delconsumer" 5 (2 2 1) [WRITE] "5.0.0"
-        => data(groups::delete_consumer, Exact, "key group consumer", EACH, "Removes a consumer with its pending entries.")
+        => data(consumer_removal::delete_consumer, Exact, "key group consumer", EACH, "Removes a consumer with its pending entries.")
         .access(RW | DELETE);
     "xgroup|destroy" 4 (2 2 1) [WRITE] "5.0.0"
         => data(groups::destroy, Exact, "key group", RANGE, "Removes a consumer group.")

@@ -359,7 +359,9 @@ impl<'a, D: Disk> Batch<'a, D> {
         let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));
         key.new_id = Some(self.source.new_id(&core.cluster, core.now.unix_ms, value_dot));
         key.tree = self.source.take_tree();
-        Some(LongCommand::new(core, task.command()?.clone(), key, task.stops.seed()))
+        let mut command = LongCommand::new(core, task.command()?.clone(), key, task.stops.seed());
+        command.continue_from(task.progress());
+        Some(command)
     }
 
     /// Applies the deferred writes that stand beside a root.
@@ -499,6 +501,9 @@ impl<'a, D: Disk> Batch<'a, D> {
         } else if task.is_long && self.may_detach {
             return Err(Halt::NotLoaded);
         }
+        if task.is_long {
+            core.collections.progress = Some(task.progress().to_vec());
+        }
         let mut out = std::mem::take(&mut core.collections.reply);
         out.clear();
         if task.stops.fetches() > 0 {
@@ -514,6 +519,9 @@ impl<'a, D: Disk> Batch<'a, D> {
         });
         if task.stops.fetches() > 0 {
             core.collections.random = core.next_random();
+        }
+        if task.is_long {
+            core.collections.progress = None;
         }
         task.is_long |= result == Err(Halt::NeedsThread);
         result?;

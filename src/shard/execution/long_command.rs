@@ -57,6 +57,11 @@ impl LongCommand {
         })
     }
 
+    /// Lets the command run as the step after this progress.
+    pub(super) fn continue_from(&mut self, progress: &[u8]) {
+        self.collections.progress = Some(progress.to_vec());
+    }
+
     /// A script without a key.
     pub(super) fn of_script(core: &mut Core, command: Parked) -> Box<Self> {
         let mut long = Self::new(core, command, DetachedKey::default(), 0);

@@ -71,7 +71,7 @@ use crate::commands::draft::Change;
 use crate::commands::read_object::ReadObject;
 use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
-use crate::commands::unit;
+use crate::commands::{steps, unit};
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 use crate::shard::core::time_slices::CommandSource;
@@ -141,6 +141,12 @@ impl Round {
     #[inline]
     pub(super) fn is_in_doubt(&self) -> bool {
         self.settlement.is_in_doubt()
+    }
+
+    /// Whether its command has ended a step, and has to run again: see [`steps`].
+    #[inline]
+    pub(super) fn has_next_step(&self) -> bool {
+        self.tasks[0].is_long && steps::progress_in(&self.tasks[0].reply).is_some()
     }
 
     /// Whether a replica has stored its write beside a version that the round has not left there on purpose.
@@ -527,6 +533,9 @@ impl<D: Disk> Execution<D> {
             if matches!(task.kind, TaskKind::Run(_)) && command.carries_context() {
                 task.reply = written.with_attribute(round.hash, &task.reply);
             }
+        }
+        if round.has_next_step() {
+            return self.begin_next_step(round);
         }
         self.end_tasks(round, |_, to, reply| answers.reply(core, to, reply));
     }

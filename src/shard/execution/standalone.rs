@@ -86,12 +86,19 @@ pub(in crate::shard) struct LocalBatches {
     pub(in crate::shard) is_closing: bool,
     /// A FLUSHALL or a snapshot keeps transactions waiting. The commands behind them must not stall it in turn.
     pub(super) is_gate_closed: bool,
+    /// Counts the commits whose log write has failed.
+    pub(super) failed_commits: u64,
 }
 
 impl LocalBatches {
     #[inline]
     pub(super) fn has_open(&self) -> bool {
         !self.open.is_empty()
+    }
+
+    /// A command's next step does not wait for the log. So the progress is wrong if a log write has failed since the first.
+    fn may_have_lost_step(&self, round: &Round) -> bool {
+        round.tasks[0].progress.as_ref().is_some_and(|progress| progress.failed_commits != self.failed_commits)
     }
 
     pub(super) fn open_bytes(&self) -> usize {
@@ -429,6 +436,14 @@ impl<D: Disk> Execution<D> {
             Err(Missing::Thread(command)) => self.detach_local(core, round, fetched, command),
             Err(missing) => self.suspend(core, answers, round, missing),
             Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.tasks.retry_one_by_one(round),
+            Ok(Committed::Refused(_)) if round.tasks[0].is_partly_done() => {
+                self.give_up_in_doubt(core, answers, &round)
+            }
+            Ok(_) if self.local.may_have_lost_step(&round) => self.give_up_in_doubt(core, answers, &round),
+            Ok(Committed::After(_)) if round.has_next_step() => {
+                self.local.has_unlogged = true;
+                self.begin_next_step(round);
+            }
             Ok(committed) => {
                 self.local.has_unlogged = true;
                 for task in &mut round.tasks {

@@ -9,13 +9,15 @@ use super::owned_key::OwnedKey;
 use super::paxos::Round;
 use super::readings::Reading;
 use super::request::{ReplyTo, Target};
-use super::task::{CommitMode, Task, TaskKind};
+use super::stops::Stops;
+use super::task::{CommitMode, Progress, Task, TaskKind};
 use super::task_queues::BatchState;
 use super::trees::{FetchAccount, Trees};
 use super::{Answers, Execution};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::paged::{OpenTree, Unavailable};
+use crate::commands::steps;
 use crate::commands::transaction::{Refusal, RefusalKind};
 use crate::shard::core::Core;
 
@@ -143,6 +145,9 @@ impl<D: Disk> Execution<D> {
             return self.give_up_in_doubt(core, answers, round);
         }
         self.tasks.put_back(round.hash, round.tasks.split_off(1));
+        if round.tasks[0].is_partly_done() {
+            return self.give_up_in_doubt(core, answers, round);
+        }
         let task = &round.tasks[0];
         let mut error = Vec::new();
         writer::error(&mut error, text);
@@ -152,6 +157,21 @@ impl<D: Disk> Execution<D> {
         } else {
             self.transactions.on_task_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
         }
+        self.tasks.end_batch(round.hash);
+    }
+
+    /// Keeps a command at the front of its key's tasks, after one of its steps has committed.
+    #[cold]
+    pub(super) fn begin_next_step(&mut self, mut round: Round) {
+        assert_eq!(round.tasks.len(), 1, "a long command shares no batch");
+        let task = &mut round.tasks[0];
+        let bytes = steps::progress_in(&task.reply).expect("a further step follows").to_vec();
+        task.progress = Some(Box::new(Progress { bytes, failed_commits: self.local.failed_commits }));
+        task.stops = Stops::default();
+        if let Some(open) = self.trees.cache.take(round.hash) {
+            self.trees.cache.put_trimmed(round.hash, open);
+        }
+        self.tasks.put_back(round.hash, round.tasks);
         self.tasks.end_batch(round.hash);
     }
 

@@ -52,6 +52,14 @@ pub(super) enum Origin {
     Node(OwnedKey, ClientOptions, Policy, Option<Sender<()>>),
 }
 
+/// What the committed steps of a command have left for the next one: see [`crate::commands::steps`].
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub(super) bytes: Vec<u8>,
+    /// The number of the core's failed log writes at that time.
+    pub(super) failed_commits: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) origin: Origin,
@@ -68,6 +76,7 @@ pub(super) struct Task {
     pub(super) is_long: bool,
     pub(super) finished: Option<Box<LongCommand>>,
     pub(super) reply: ReplyBytes,
+    pub(super) progress: Option<Box<Progress>>,
     /// The keyspace events of the run that has made the reply.
     pub(super) events: Events,
     pub(super) stops: Stops,
@@ -101,6 +110,7 @@ impl Task {
             is_long: false,
             finished: None,
             reply: ReplyBytes::new(),
+            progress: None,
             events: Events::default(),
             stops: Stops::default(),
             preparation: None,
@@ -168,6 +178,15 @@ impl Task {
     /// Whether it may run before commands that wait for memory. It has no order with them, and takes none into its batch.
     pub(super) fn overtakes_memory_waiters(&self) -> bool {
         self.is_solo && self.command().is_none()
+    }
+
+    pub(super) fn progress(&self) -> &[u8] {
+        self.progress.as_ref().map_or(&[], |progress| &progress.bytes)
+    }
+
+    /// Whether earlier steps of its command have changed the key. A failure then leaves it in doubt.
+    pub(super) fn is_partly_done(&self) -> bool {
+        self.progress.is_some() && self.command().is_some_and(|command| command.row.writes())
     }
 
     pub(super) fn needs_majority(&self) -> bool {

@@ -1,4 +1,5 @@
-//! Limits the bytes of the entries that one delivery reads, so that its reply can always be sent.
+//! Limits the bytes of the entries that one delivery reads, so that its reply can always be sent, and those of the pending
+//! entries that one step of a command reads.
 //!
 //! Invariant: a delivery gets at least one entry, and the same entries whichever pages were loaded first.
 
@@ -8,6 +9,8 @@ use std::ops::Range;
 use annulus_object::value::stream::{Entry, Stream};
 use annulus_object::value::tree::Missing;
 
+use crate::commands::elements::End;
+use crate::commands::steps::Step;
 use crate::limits;
 
 /// About what a reply adds to an entry, and to each of its strings.
@@ -19,6 +22,20 @@ const FETCHED_PAGES_MAX: usize = 128;
 
 pub(super) fn reply_bytes(entry: Entry<'_>) -> usize {
     ENTRY_OVERHEAD_BYTES + entry.strings().map(|string| string.len() + STRING_OVERHEAD_BYTES).sum::<usize>()
+}
+
+/// The first of some ranks of pending entries, as many as one step reads.
+pub(super) fn ranks_of_step(stream: Stream<'_>, ranks: Range<usize>, step: &Step) -> Result<Range<usize>, Missing> {
+    let mut taken = ranks.start..ranks.start;
+    let mut bytes = 0;
+    while taken.end < ranks.end && bytes < step.bytes_max {
+        // The next records are probably as long as those before them, but their names may be far longer.
+        let fitting = (step.bytes_max - bytes) * taken.len() / bytes.max(1);
+        let next = End::Front.take(fitting.clamp(step.lookups_max, 8 * step.lookups_max), taken.end..ranks.end);
+        taken.end = next.end;
+        bytes += stream.elements().range(next)?.map(|record| record.label.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
+    }
+    Ok(taken)
 }
 
 pub(super) struct ReadBudget {

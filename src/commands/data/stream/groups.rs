@@ -1,6 +1,4 @@
-//! XGROUP, and the lookups of groups and consumers that other commands share.
-
-use std::ops::Range;
+//! XGROUP but for DELCONSUMER, and the lookups of groups and consumers that other commands share.
 
 use annulus_object::value::stream::{Consumer, Edits, Group, Header, Prefix, Record, Stream, StreamId};
 use annulus_object::value::tree::Missing;
@@ -15,8 +13,6 @@ const KEY_REQUIRED: &str = "ERR The XGROUP subcommand requires the key to exist.
     the MKSTREAM option to create an empty stream automatically.";
 /// An upper bound of the two records of a pending entry, without their names.
 const PENDING_BYTES: usize = 100;
-/// A scan of a group's pending entries finds one in so many sooner than their lookups do.
-const SCANNED_SHARE: usize = 16;
 
 /// The group of a command on pending entries. `suffix` ends the error.
 pub(super) fn find<'a>(stream: Stream<'a>, key: &[u8], name: &[u8], suffix: &str) -> Result<Group<'a>, Stop> {
@@ -183,45 +179,4 @@ pub(super) fn create_consumer(call: &mut Call<'_>) -> Result<(), Stop> {
     consumer.note_seen(&mut edits, call.scope.now_ms, 0);
     apply(call, &edits)?;
     call.reply.integer(1)
-}
-
-pub(super) fn delete_consumer(call: &mut Call<'_>) -> Result<(), Stop> {
-    let key = call.key_name();
-    let stream = call.key.stream()?;
-    let group = find_in_existing(stream, key, call.args[3])?.name;
-    let Some(consumer) = stream.consumer(group, call.args[4])? else { return call.reply.integer(0) };
-    let record = stream.ranks(&Prefix::consumers(group).name(consumer.name))?;
-    let pending = stream.ranks(&Prefix::pending(group))?;
-    let owned = stream.ranks(&Prefix::owned(group).name(consumer.name))?;
-    let share = (owned.len() < pending.len()).then(|| pending_ranks(stream, consumer, owned.clone(), pending.clone()));
-    let share = share.transpose()?;
-    call.set_savepoint();
-    // From the back, so that a removal moves none of the ranks that are left.
-    let mut editor = edit(call, 0)?;
-    editor.remove_range(owned.clone())?;
-    match share {
-        Some(ranks) => editor.remove_all(&ranks)?,
-        None => editor.remove_range(pending)?,
-    }
-    editor.remove_range(record)?;
-    call.reply.integer(owned.len())
-}
-
-/// The ascending ranks, among its group's `pending` ones, of a consumer's `owned` entries.
-fn pending_ranks(
-    stream: Stream<'_>,
-    consumer: Consumer<'_>,
-    owned: Range<usize>,
-    pending: Range<usize>,
-) -> Result<Vec<usize>, Missing> {
-    if owned.len() > pending.len() / SCANNED_SHARE {
-        let records = stream.elements().range(pending.clone())?.map(Record::decode).zip(pending);
-        let own =
-            records.filter(|(record, _)| matches!(record, Some(Record::Pending(it)) if it.consumer == consumer.name));
-        return Ok(own.map(|(_, rank)| rank).collect());
-    }
-    let (prefix, mut ranks) = (Prefix::pending(consumer.group), Vec::new());
-    let ids = stream.records(owned)?.filter_map(Record::id);
-    Missing::gather(ids.map(|id| stream.ranks_of_ids(&prefix, id..=id).map(|found| ranks.extend(found))))?;
-    Ok(ranks)
 }

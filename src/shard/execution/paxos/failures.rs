@@ -158,6 +158,7 @@ impl<D: Disk> Execution<D> {
             }
             (TaskKind::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
             (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
+            _ if task.is_partly_done() => self.fail(core, answers, id, to, Failure::InDoubt),
             _ => self.fail(core, answers, id, to, failure),
         }
     }

@@ -86,7 +86,7 @@ impl TreeCache {
 
     /// The tree that a key had when it was last used. It may be of another root.
     #[inline]
-    pub(super) fn take(&mut self, hash: u128) -> Option<Box<OpenTree>> {
+    pub(in crate::shard::execution) fn take(&mut self, hash: u128) -> Option<Box<OpenTree>> {
         let open = self.slots.get_mut(&hash)?.tree.take()?;
         self.idle_bytes -= open.charged_bytes();
         Some(open)

@@ -36,6 +36,7 @@ mod service_level;
 mod sloppy_reads;
 mod slow_rounds;
 mod snapshots;
+mod steps;
 mod streams;
 mod surveys;
 mod suspicion;
