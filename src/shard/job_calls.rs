@@ -54,7 +54,7 @@ impl<D: Disk> Shard<D> {
     fn carry_out_calls(&mut self) {
         while let Some(call) = self.core.jobs.next_call() {
             match call {
-                Call::Send { parts, replies } => self.send_parts(parts, replies),
+                Call::Send { parts, reply_bytes_max, replies } => self.send_parts(parts, reply_bytes_max, replies),
                 Call::Operate { request, replies } => self.operate_for_job(request, replies),
                 Call::EndRecording { trace, spans } => spans.send(self.core.tracer.end(trace)),
                 Call::Reply { to, reply } => self.reply(to, &reply),
@@ -73,7 +73,7 @@ impl<D: Disk> Shard<D> {
         gather
     }
 
-    fn send_parts(&mut self, parts: Vec<Part>, replies: Sender<Gathered>) {
+    fn send_parts(&mut self, parts: Vec<Part>, reply_bytes_max: usize, replies: Sender<Gathered>) {
         if parts.is_empty() {
             return self.core.answer_job(replies, Vec::new());
         }
@@ -82,6 +82,7 @@ impl<D: Disk> Shard<D> {
             return self.core.answer_job(replies, errors(BUSY.into(), parts.len()));
         }
         let gather = self.gather_for_job(parts.len(), replies);
+        self.routing.gathers.limit_to(gather, reply_bytes_max);
         for (index, part) in (0..).zip(parts) {
             self.send_part(&part, ReplyTo::Gather { gather, part: index });
         }

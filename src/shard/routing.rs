@@ -29,6 +29,7 @@ mod key_query;
 mod labels;
 mod listing;
 mod loading;
+mod many_keys;
 pub mod mesh;
 pub mod messages;
 mod ordering;

@@ -302,6 +302,29 @@ impl MemoryBudget {
     }
 }
 
+/// Memory that counts like stored data, until it is dropped. It lowers the capacity, but no grant waits for it.
+#[derive(Debug)]
+pub(crate) struct StoredBytes {
+    budget: Arc<MemoryBudget>,
+    bytes: usize,
+}
+
+impl StoredBytes {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
+        Self { budget: Arc::clone(budget), bytes: 0 }
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        self.budget.stored.update(&mut self.bytes, bytes);
+    }
+}
+
+impl Drop for StoredBytes {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 /// Bytes of the budget, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {

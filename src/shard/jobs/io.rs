@@ -152,7 +152,7 @@ impl Gathered {
 /// A request of a job to its core. `Shard::run_jobs` carries it out.
 pub(in crate::shard) enum Call {
     /// See [`Io::send_all`].
-    Send { parts: Vec<Part>, replies: Sender<Gathered> },
+    Send { parts: Vec<Part>, reply_bytes_max: usize, replies: Sender<Gathered> },
     /// See [`Io::operate`].
     Operate { request: AdminRequest, replies: Sender<Gathered> },
     /// See [`Io::end_recording`].
@@ -186,15 +186,24 @@ impl Io {
     /// Sends commands, and returns their replies in the same order. If the core has no room for those that go to other
     /// nodes, it sends none, and every reply is `BUSY`.
     pub(in crate::shard) fn send_all(&self, parts: Vec<Part>) -> impl Future<Output = Vec<ReplyBytes>> + use<> {
+        self.read_all(parts, usize::MAX)
+    }
+
+    /// The same for commands that only read. Once their replies exceed so many bytes, each further one becomes an error.
+    pub(in crate::shard) fn read_all(
+        &self,
+        parts: Vec<Part>,
+        reply_bytes_max: usize,
+    ) -> impl Future<Output = Vec<ReplyBytes>> + use<> {
         let (replies, receiver) = self.channel();
-        self.call(Call::Send { parts, replies });
+        self.call(Call::Send { parts, reply_bytes_max, replies });
         async { receiver.await.replies }
     }
 
     /// Sends one command, and returns its reply.
     pub(in crate::shard) fn send(&self, part: Part) -> impl Future<Output = ReplyBytes> + use<> {
         let (replies, receiver) = self.channel();
-        self.call(Call::Send { parts: vec![part], replies });
+        self.call(Call::Send { parts: vec![part], reply_bytes_max: usize::MAX, replies });
         async { receiver.await.into_only_reply() }
     }
 

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::Routing;
 use super::gather::Gather;
+use super::many_keys::KEYS_AT_ONCE_MAX;
 use super::mesh::RequestFlags;
 use crate::commands::call::{self, Halt, ReplyWriter, Scope};
 use crate::commands::client_state::ClientState;
@@ -414,6 +415,10 @@ impl<D: Disk> Dispatch<'_, D> {
         check_keys(database, row, args)?;
         let positions = row.key_positions(args.len());
         let parts = positions.len();
+        if parts > KEYS_AT_ONCE_MAX {
+            self.route_many_keys(row, kind, args);
+            return Ok(Destination::Elsewhere);
+        }
         let part_row = row.on_one_key();
         let (protocol, options) = self.reply_as();
         let to = self.requester.reserve();

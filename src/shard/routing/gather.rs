@@ -61,6 +61,11 @@ impl Gathers {
         self.pending.get_mut(gather).put_before(head);
     }
 
+    /// See [`Gather::limit_to`].
+    pub(in crate::shard) fn limit_to(&mut self, gather: u32, bytes: usize) {
+        self.pending.get_mut(gather).limit_to(bytes);
+    }
+
     /// Notes that the replies of a gather will be large.
     pub(super) fn expect_bytes(&mut self, gather: u32, bytes: usize) {
         self.pending.get_mut(gather).expected_bytes = bytes;

@@ -57,3 +57,13 @@ fn the_keys_of_blocked_clients_are_counted_and_limited() {
     cluster.settle();
     assert_eq!(cluster.cores[0].shard.core.transactions.taken_bytes(), 0);
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_mget_of_very_many_keys_holds_no_more_values_than_fit() {
+    let mut cluster = small_node();
+    let client = cluster.connect(0);
+    cluster.ask(client, &format!("SET k {}", "v".repeat(100_000)));
+    let reply = cluster.ask(client, &format!("MGET{}", " k".repeat(5000))).remove(0);
+    assert!(reply.starts_with("-ERR the values of these keys do not fit"), "{}", &reply[..100.min(reply.len())]);
+}

@@ -43,3 +43,30 @@ fn a_connection_has_few_heavy_commands_in_flight() {
     cluster.settle();
     assert_eq!(cluster.replies(client).pop().unwrap(), format!(":{}|", 50 * 998));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_command_with_very_many_keys_takes_several_iterations_and_keeps_its_place() {
+    const KEYS: usize = 5000;
+    let keys: String = (0..KEYS).map(|number| format!(" k{number}")).collect();
+    let pairs: String = (0..KEYS).map(|number| format!(" k{number} {number}")).collect();
+    let values: String = (1..KEYS).map(|number| bulk(&number.to_string())).collect();
+    for (cores, database) in [(1, 0), (2, 3)] {
+        let mut cluster = Cluster::new(cores, 1 << 20);
+        let client = cluster.connect(0);
+        cluster.ask(client, &format!("SELECT {database}"));
+        cluster.say(
+            client,
+            &format!("SET k1 old; MSET{pairs}; DEL k0; RPUSH list a; MGET{keys} list; DEL{keys} k1; DBSIZE"),
+        );
+        let mut key_counts = std::collections::BTreeSet::new();
+        for _ in 0..100 {
+            (0..usize::from(cores)).for_each(|core| cluster.turns(core, 1));
+            key_counts.insert(cluster.cores.iter_mut().map(|core| core.shard.engine().keys()).sum::<u64>());
+        }
+        assert!(key_counts.range(10..KEYS as u64 - 10).count() > 0, "{key_counts:?}");
+        cluster.settle();
+        let all = format!("*{}|$-1|{values}$-1|", KEYS + 1);
+        assert_eq!(cluster.replies(client), ["+OK|", "+OK|", ":1|", ":1|", &all, &format!(":{}|", KEYS - 1), ":1|"]);
+    }
+}
