@@ -320,7 +320,7 @@ impl<D: Disk> Execution<D> {
     /// first, and checkpoints must free their memory.
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
-        self.queues.ready_count() > 0 && !self.has_room() || self.trees.has_backlog()
+        self.queues.ready_count() > 0 && !self.has_room() || self.trees.has_backlog() || self.worker.has_backlog()
     }
 
     /// Lets commands overtake the stalled ones and use the reserve, until [`Execution::close_reserve`] or until one

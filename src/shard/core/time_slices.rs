@@ -4,7 +4,7 @@
 //! A slice ends between two commands. It is checked against the last reading of the stopwatch, which times each command
 //! anyway. A single command that would outlast a slice is *long*, and runs on a separate thread: see `execution::worker`.
 //!
-//! Invariant: each source may run at least one command in each iteration, so none starves.
+//! Invariant: a source's slice begins when it first asks for time, so the other sources cannot starve it.
 
 use super::Core;
 

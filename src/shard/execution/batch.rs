@@ -501,7 +501,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         } else if task.is_long && self.may_detach {
             return Err(Halt::NotLoaded);
         }
-        if task.is_long {
+        if task.progress.is_some() {
             core.collections.progress = Some(task.progress().to_vec());
         }
         let mut out = std::mem::take(&mut core.collections.reply);
@@ -520,7 +520,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         if task.stops.fetches() > 0 {
             core.collections.random = core.next_random();
         }
-        if task.is_long {
+        if task.progress.is_some() {
             core.collections.progress = None;
         }
         task.is_long |= result == Err(Halt::NeedsThread);

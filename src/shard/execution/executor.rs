@@ -123,7 +123,7 @@ impl<D: Disk> Execution<D> {
             let may_be_held = core.cluster.is_standalone() || self.local.has_open();
             let is_held = || match self.tasks.state(hash) {
                 Some(BatchState::Loading) => self.operations.are_writes_awaited(hash),
-                state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked | BatchState::Running)),
+                state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked)),
             };
             if may_be_held && is_held() {
                 return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
@@ -138,6 +138,9 @@ impl<D: Disk> Execution<D> {
             // long command takes effect as of the time at which it began.
             Some(BatchState::Locked | BatchState::Running) => self.queue_local(core, request, position, to, out),
             Some(_) if !is_free || request.access() != Access::Read => {
+                self.queue_local(core, request, position, to, out)
+            }
+            Some(_) if self.tasks.get(hash).next_task().is_some_and(Task::is_partly_done) => {
                 self.queue_local(core, request, position, to, out)
             }
             _ if is_long(core, request) => self.queue_local(core, request, position, to, out),

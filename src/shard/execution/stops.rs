@@ -24,6 +24,8 @@ pub(super) struct Stops {
     /// It has waited for a checkpoint, and now passes a full redo log.
     has_waited: bool,
     discarded_runs: u8,
+    /// Its write has found no room in the engine's buffers.
+    pub(super) has_stalled: bool,
     /// The seed of its random elements, so that each run needs the same pages.
     seed: u64,
 }

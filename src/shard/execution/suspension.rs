@@ -57,6 +57,7 @@ impl<D: Disk> Execution<D> {
             Missing::Record(_) | Missing::Room => {
                 self.tasks.of(hash).enter(BatchState::Suspended);
                 self.local.stall(hash);
+                round.tasks[0].stops.has_stalled = true;
             }
             Missing::Fold if round.mode == CommitMode::Paxos => {
                 // A long command lets a round of its own commit the fold.

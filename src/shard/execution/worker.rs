@@ -3,7 +3,7 @@
 //! key wait meanwhile.
 //!
 //! A command is long if it brings very many elements, or if its first run, which is discarded, has shown that: it was about to
-//! read much of a tree, or its script has used up its time. A standalone node gives scripts no such time limit.
+//! read much of a tree, or its script has used up its time. A standalone node gives scripts no time limit on the core.
 //!
 //! Invariant: the core renews a round's lease only while its command runs. A round that waits for the thread has none.
 
@@ -151,6 +151,12 @@ impl Worker {
 
     pub(super) fn is_idle(&self) -> bool {
         !self.is_busy && self.waiting.is_empty()
+    }
+
+    /// Whether the thread repeats a command whose write has found no room. New input waits, or it would take the room again.
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        matches!(&self.held, Some(Held::Local(held)) if held.round.tasks[0].stops.has_stalled)
     }
 
     /// The keys whose batch runs on the thread or waits for it, and the tasks of the batch that runs.

@@ -1,5 +1,5 @@
 //! Stops a command that is about to read much of a tree, so that its caller can run it elsewhere. The read fails as if a page
-//! were missing, which every command is prepared for. So the limit also holds for commands that know nothing of it.
+//! were missing, which every command is prepared for. So no command needs code of its own for that.
 //!
 //! Only reads through [`Elements`](crate::value::Elements) count. An edit never fails because of the limit.
 

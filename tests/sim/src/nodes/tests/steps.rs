@@ -98,3 +98,17 @@ fn a_removal_that_fails_between_two_steps_is_in_doubt() {
     assert!(pending.ask("XGROUP DELCONSUMER s GROUP_NAME ann").starts_with(':'));
     assert_eq!(pending.ids("- + 1000"), Vec::from_iter((1..600).step_by(2)));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_standalone_node_shows_no_state_between_two_steps() {
+    let Pending { mut world, client, group } = Pending::on(1);
+    let reader = world.client(0, 0);
+    world.say(client, &format!("XGROUP DELCONSUMER s {group} ann"));
+    let has_ended = |world: &mut World| {
+        let consumers = world.ask_last(reader, &format!("XPENDING s {group}"));
+        assert!(consumers.starts_with("*4 :600 ") || consumers.starts_with("*4 :300 "), "{consumers}");
+        consumers.starts_with("*4 :300 ")
+    };
+    world.run_to("the removal", has_ended).unwrap();
+}
