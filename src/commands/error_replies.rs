@@ -77,7 +77,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "OOM subscriptions",
-        why: "the node's subscriptions take a quarter of `memory-limit`",
+        why: "the node's subscriptions would exceed a quarter of `memory-limit`",
         remedy: "subscribe to fewer channels, or raise `memory-limit`",
     },
     ErrorReply {

@@ -20,7 +20,7 @@ const SUBSCRIBER_BYTES: usize = 48;
 /// The subscriptions of a node get this share of `memory-limit`.
 const MEMORY_SHARE: u64 = 4;
 
-const NO_ROOM: &str = "OOM subscriptions take a quarter of memory-limit; none was added: subscribe to fewer channels, or \
+const NO_ROOM: &str = "OOM subscriptions would exceed a quarter of memory-limit; none was added: subscribe to fewer channels, or \
                        raise memory-limit";
 
 /// The memory of one subscription. The only subscriber of a name on its core also pays for the name.

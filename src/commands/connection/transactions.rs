@@ -65,7 +65,7 @@ impl Share {
             let most = limits::TRANSACTION_BYTES_MAX >> 20;
             return Err(format!("ERR the transaction is larger than {most} MiB: send its commands in several"));
         }
-        if !self.try_take(budget, bytes) {
+        if !self.try_take(budget, bytes, budget.most / 2) {
             return Err(
                 "OOM open transactions take too much of memory-limit: send smaller ones, or raise it".to_owned()
             );
@@ -77,16 +77,17 @@ impl Share {
     pub(crate) fn of_pop(budget: &Arc<Budget>, args: Args<'_>, keys: usize) -> Result<Self, &'static str> {
         let bytes = 4 * args.iter().map(|argument| argument.len()).sum::<usize>() + keys * BLOCKED_KEY_BYTES;
         let mut share = Self::default();
-        if !share.try_take(budget, bytes) {
+        // Blocked consumers must leave room for the transactions of their producers.
+        if !share.try_take(budget, bytes, budget.most / 4) {
             return Err("OOM the keys of blocked clients take too much of memory-limit: name fewer keys, or raise it");
         }
         Ok(share)
     }
 
-    /// Small shares may exceed the budget by half, so that a large one does not keep them out.
-    fn try_take(&mut self, budget: &Arc<Budget>, bytes: usize) -> bool {
+    /// A small share may exceed the budget by `spare_bytes`, so that a large one does not keep it out.
+    fn try_take(&mut self, budget: &Arc<Budget>, bytes: usize, spare_bytes: usize) -> bool {
         let is_large = self.bytes + bytes > limits::SESSION_INPUT_FREE_BYTES;
-        let bytes_max = if is_large { budget.most } else { budget.most.saturating_add(budget.most / 2) };
+        let bytes_max = if is_large { budget.most } else { budget.most.saturating_add(spare_bytes) };
         if budget.taken_bytes() + bytes > bytes_max {
             return false;
         }
@@ -215,7 +216,10 @@ mod tests {
         assert!(second.grow(&budget, &[&value]).unwrap_err().starts_with("OOM "));
         assert_eq!(Share::default().grow(&budget, &[b"INCR", b"n"]), Ok(()));
         let small = std::iter::from_fn(|| Share::of_pop(&budget, &[b"BLPOP", b"q", b"0"], 1).ok());
-        assert_eq!(small.collect::<Vec<_>>().len(), 498, "many small ones have a limit too");
+        let pops: Vec<_> = small.collect();
+        assert_eq!(pops.len(), 249, "many small ones have a limit too");
+        assert_eq!(Share::default().grow(&budget, &[b"LPUSH", b"q", b"job"]), Ok(()));
+        drop(pops);
         drop(first);
         assert_eq!(second.grow(&budget, &[&value]), Ok(()));
         let (endless, mut long) = (Budget::new(usize::MAX), Share::default());
