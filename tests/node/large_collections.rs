@@ -257,3 +257,20 @@ fn a_node_serves_the_long_redo_logs_of_the_fixture() {
         node.kill();
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_copies_of_one_transaction_cannot_outgrow_memory_together() {
+    let directory = Directory::new("paged-copies-full");
+    let options = Options::new(directory.path()).durability("memory").cores(1);
+    let node = options.argument("--memory-limit").argument("128mb").start();
+    let mut client = node.client();
+    push_mebibytes(&mut client, 20);
+    client.words("MULTI").expect_ok();
+    for copy in 0..20 {
+        client.words(&format!("COPY new copy{copy}"));
+    }
+    let refused = client.words("EXEC");
+    assert!(refused.error().is_some_and(|error| error.contains("OOM")), "{refused:?}");
+    assert_eq!(client.words("DBSIZE").integer(), 1);
+}

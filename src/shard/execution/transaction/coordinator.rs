@@ -108,6 +108,8 @@ pub(super) struct TransactionBatch {
     findings: Vec<Arc<Finding>>,
     /// The keys that have lacked a majority. A retry that waited for them again could lose its other locks again.
     unavailable: BTreeMap<u128, Refusal>,
+    /// The bytes of the pages that all its attempts have copied for RENAME, COPY and MOVE.
+    duplicated_bytes: usize,
     /// Its passes run on a separate thread.
     is_long: bool,
     turn: Turn,
@@ -260,6 +262,7 @@ impl Batches {
             deadline_us: None,
             findings: Vec::new(),
             unavailable: BTreeMap::new(),
+            duplicated_bytes: 0,
             is_long: false,
             turn: Turn::NotNeeded,
         };

@@ -33,7 +33,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 const READS_MAX: usize = 32;
 /// A window is in memory twice, as it was read and as it is written.
 const WINDOW_COPIES: usize = 2;
-/// A full node takes so many bytes of a duplicate, so that it can still rename a queue (rule TX26).
+/// A full node takes so many bytes of a batch's duplicates, so that it can still rename a queue (rule TX26).
 const FULL_NODE_BYTES_MAX: usize = 40 << 20;
 
 /// Why a duplication has ended early.
@@ -78,7 +78,8 @@ pub(in crate::shard::execution) struct Duplication {
     window_bytes: usize,
     /// The size of the largest page so far.
     page_bytes_max: usize,
-    written_bytes: usize,
+    /// The bytes of its pages, and of the earlier duplicates of its batch.
+    pub(in crate::shard::execution) written_bytes: usize,
     failure: Option<DuplicationFailure>,
 }
 

@@ -50,7 +50,8 @@ impl Transactions {
         }
         let to = core.map.core_of(source.partition);
         let original = batch.workspace().take_original(&need.source);
-        let duplication = Duplication::new(source, destination, original, batch.memory.clone());
+        let mut duplication = Duplication::new(source, destination, original, batch.memory.clone());
+        duplication.written_bytes = batch.duplicated_bytes;
         self.mailbox.send(to, Message::ReadPages(Box::new(duplication)));
         batch.attempt.fetches += 1;
         batch.trace(core, "copy");
@@ -80,6 +81,7 @@ impl Transactions {
             source: duplication.source.name.to_vec(),
             destination: duplication.destination.name.to_vec(),
         };
+        batch.duplicated_bytes = duplication.written_bytes;
         let (original, duplicate) = duplication.finish();
         batch.attempt.fetches -= 1;
         batch.attempt.progress_us = core.now_us();
