@@ -274,3 +274,23 @@ fn the_copies_of_one_transaction_cannot_outgrow_memory_together() {
     assert!(refused.error().is_some_and(|error| error.contains("OOM")), "{refused:?}");
     assert_eq!(client.words("DBSIZE").integer(), 1);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_transaction_renames_many_medium_collections_in_one_pass() {
+    const KEYS: usize = 100;
+    let directory = Directory::new("paged-renames");
+    let node = Options::new(directory.path()).cores(1).start();
+    let mut client = node.client();
+    let elements: String = (0..100).map(|number| format!(" {number:0100}")).collect();
+    for key in 0..KEYS {
+        assert_eq!(client.words(&format!("RPUSH old{key}{elements}")).integer(), 100);
+    }
+    client.words("MULTI").expect_ok();
+    for key in 0..KEYS {
+        client.words(&format!("RENAME old{key} new{key}"));
+    }
+    assert_eq!(client.words("EXEC").error(), None);
+    assert_eq!(client.words(&format!("LLEN new{}", KEYS - 1)).integer(), 100);
+    assert_eq!(support::figures::Figures::of(&mut client).get("pages_written"), 0, "no page was duplicated");
+}

@@ -7,7 +7,7 @@
 
 use annulus_object::Database;
 use annulus_object::value::field_expiry::ExpirySummary;
-use annulus_object::value::tree::Missing;
+use annulus_object::value::tree::{Missing, Tree};
 use annulus_object::value::{self, CollectionType, Elements, TypedValue};
 
 use super::NO_SUCH_KEY;
@@ -16,10 +16,13 @@ use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::data::{parse_database, stream};
 use crate::commands::draft::{Change, Computed, Content, NewValue, Source};
 use crate::commands::elements::is;
+use crate::commands::paged::Paging;
 use crate::commands::transaction::MultiCall;
 use crate::limits;
 
 const SAME_KEY: &str = "ERR source and destination objects are the same";
+/// A small tree has had at most one page for so many bytes of `page-size`: 64 by default, and none with the tiny pages of tests.
+const PAGE_BYTES_PER_SMALL_PAGE: u64 = 32;
 
 /// RENAME and RENAMENX of different keys.
 pub(super) fn rename(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
@@ -118,7 +121,25 @@ fn takes_pages(destination: &Call<'_>, of_type: CollectionType) -> bool {
     destination.key.pagination().is_some_and(|pagination| !(pagination.merges && of_type.is_mergeable()))
 }
 
-/// Returns whether a key has a stored tree, and stops unless the whole redo log of that is loaded.
+/// Whether a tree costs less to pack than to duplicate, which takes a further pass of its transaction and a wait for the disk.
+fn is_small(tree: &Tree, paging: Paging) -> Result<bool, Missing> {
+    if tree.page_ceiling() > paging.page_bytes as u64 / PAGE_BYTES_PER_SMALL_PAGE {
+        return Ok(false);
+    }
+    // A page holds one element of any size, so the ranges begin short.
+    let mut bytes = 0;
+    let mut ranks = 0..1;
+    while !ranks.is_empty() {
+        bytes += tree.range(ranks.clone())?.map(|element| element.label.len() + element.value.len()).sum::<usize>();
+        if bytes > paging.log_bytes_max() / 2 {
+            return Ok(false);
+        }
+        ranks = ranks.end..tree.len().min(8 * ranks.end);
+    }
+    Ok(true)
+}
+
+/// Returns whether a key has a stored tree that is not small, and stops unless the whole redo log of that is loaded.
 fn prepare_tree(source: &mut Call<'_>) -> Result<bool, Stop> {
     let Some(Content::Tree(tree)) = source.key.content()? else { return Ok(false) };
     if tree.is_stream() {
@@ -127,8 +148,12 @@ fn prepare_tree(source: &mut Call<'_>) -> Result<bool, Stop> {
     if source.key.draft_tree().is_some() {
         return Ok(false);
     }
-    let segments = source.key.tree().expect("it was just opened").wanted_segments();
-    if segments.is_empty() { Ok(true) } else { Err(Missing(segments).into()) }
+    let open = source.key.tree().expect("it was just opened");
+    let segments = open.wanted_segments();
+    if !segments.is_empty() {
+        return Err(Missing(segments).into());
+    }
+    Ok(!is_small(&open.tree, open.paging)?)
 }
 
 /// Makes the tree that a key has just been given its value. `expires_at_ms` is the source's expiry, or 0.
