@@ -255,19 +255,45 @@ pub(crate) fn random(
     }
     let collection = call.key.collection(of_type)?;
     let length = collection.live_len(call.scope.now_ms)?;
+    let draws = count.unsigned_abs() as usize;
     let chosen = match usize::try_from(count) {
         Ok(count) => {
             let ranks = sample(&mut call.scope, count, length);
             at_random_ranks(&mut call.scope, collection, &ranks)?
         }
         Err(_) if length == 0 => Vec::new(),
-        Err(_) => repeated_sample(&mut call.scope, count.unsigned_abs() as usize, collection)?,
+        Err(_) if draws > length && !collection.has_expired_fields(call.scope.now_ms) => {
+            let elements = dense_sample(&mut call.scope, draws, collection)?;
+            return write_sample(&mut call.reply, elements, write_value);
+        }
+        Err(_) => repeated_sample(&mut call.scope, draws, collection)?,
     };
-    let elements = chosen.into_iter();
+    write_sample(&mut call.reply, chosen.into_iter(), write_value)
+}
+
+fn write_sample<'e>(
+    reply: &mut ReplyWriter<'_>,
+    elements: impl ExactSizeIterator<Item = Element<'e>>,
+    write_value: Option<WriteElement>,
+) -> Result<(), Stop> {
     match write_value {
-        Some(write_value) => write_pairs(&mut call.reply, elements, write_value),
-        None => call.reply.labels(elements),
+        Some(write_value) => write_pairs(reply, elements, write_value),
+        None => reply.labels(elements),
     }
+}
+
+/// Like [`repeated_sample`], for more draws than elements. It looks each element up once, and keeps only the rank of a draw.
+fn dense_sample<'e>(
+    scope: &mut Scope<'_>,
+    count: usize,
+    from: Elements<'e>,
+) -> Result<impl ExactSizeIterator<Item = Element<'e>> + use<'e>, Stop> {
+    let bytes = count.saturating_mul(16);
+    check_reply_bytes(bytes)?;
+    let ranks: Vec<usize> = (0..count).map(|_| scope.random_below(from.len())).collect();
+    let all: Vec<Element<'e>> = from.range(0..from.len())?.collect();
+    check_reply_bytes(ranks.iter().fold(bytes, |sum, rank| sum + all[*rank].label.len() + all[*rank].value.len()))?;
+    Ok(ranks.into_iter().map(move |rank| all[rank]))
 }
 
 /// The elements for random ranks below the number of live elements.

@@ -94,6 +94,8 @@ impl LongCommand {
         };
         let reply = ReplyWriter { out: &mut self.reply, protocol: command.protocol };
         let result = call::run(command.row, &command.arguments(), &mut self.key, scope, reply);
+        // The reply is still held while it is copied to its client, and only its length is reserved.
+        self.reply.shrink_to_fit();
         self.result = Some(self.collections.end_run(result).map(|change| self.key.prepare_commit(change)));
     }
 
