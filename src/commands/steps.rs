@@ -37,8 +37,11 @@ impl Call<'_> {
             return None;
         }
         let progress = self.scope.collections.progress.clone()?;
-        let page_bytes = self.key.pagination()?.paging.page_bytes;
-        Some(Step { progress, bytes_max: 4096 * page_bytes, lookups_max: page_bytes / 4 })
+        let pagination = self.key.pagination()?;
+        let page_bytes = pagination.paging.page_bytes;
+        // A step's edits have to fit into the root, beside the redo log that is there.
+        let bytes_max = (4096 * page_bytes).min(pagination.root_bytes_max / 8);
+        Some(Step { progress, bytes_max, lookups_max: page_bytes / 4 })
     }
 
     /// Ends a step that another one has to follow. The progress is not empty.

@@ -68,7 +68,11 @@ fn a_consumer_is_removed_in_steps_with_only_its_own_entries() {
     for nodes in [1, 3] {
         let mut pending = Pending::on(nodes);
         let subscriber = pending.world.client(0, 0);
-        pending.ask("CONFIG SET notify-keyspace-events Et");
+        if nodes == 1 {
+            pending.world.set_standalone_event_classes("Et");
+        } else {
+            assert_eq!(pending.ask("CONFIG SET notify-keyspace-events Et"), "+OK");
+        }
         pending.world.ask(subscriber, "SUBSCRIBE __keyevent@0__:xgroup-delconsumer");
         assert_eq!(pending.ask("XGROUP DELCONSUMER s GROUP_NAME ann"), ":300");
         assert_eq!(pending.ask("XPENDING s GROUP_NAME"), "*4 :300 $3 1-0 $5 599-0 *1 *2 $3 bob $3 300");
@@ -82,20 +86,29 @@ fn a_consumer_is_removed_in_steps_with_only_its_own_entries() {
 #[ignore = "slow"]
 fn a_removal_that_fails_between_two_steps_is_in_doubt() {
     let mut pending = Pending::on(3);
-    let Pending { world, client, group } = &mut pending;
-    let reader = world.client(1, 0);
-    world.long_commands.fixed_duration = Some(20 * MILLISECOND);
-    world.say(*client, &format!("XGROUP DELCONSUMER s {group} ann"));
-    let summary = format!("XPENDING s {group}");
-    world.run_to("the first step", |world| !world.ask_last(reader, &summary).starts_with("*4 :600 ")).unwrap();
-    world.isolate(0);
-    let reply = world.receive(*client, 1).remove(0);
+    let Pending { world, group, .. } = &mut pending;
+    let replicas = world.replicas_of("s");
+    world.long_commands.fixed_duration = Some(100 * MILLISECOND);
+    // The node is cut off later and later, until a step has committed.
+    let mut attempts = (1..=20).map(|attempt| {
+        let client = world.client(replicas[0], 0);
+        world.say(client, &format!("XGROUP DELCONSUMER s {group} ann"));
+        world.run_for(attempt * 200 * MILLISECOND);
+        world.isolate(replicas[0]);
+        let reply = world.receive(client, 1).remove(0);
+        world.reconnect();
+        world.heal().unwrap();
+        let reader = world.client(replicas[1], 0);
+        (reply, world.ask_last(reader, &format!("XPENDING s {group}")))
+    });
+    let (reply, _) = attempts.find(|(_, summary)| !summary.starts_with("*4 :600 ")).expect("a step commits");
     assert!(reply.starts_with("-INDOUBT"), "{reply}");
     assert!(world.count(Metric::LongCommands) > 0);
-    world.reconnect();
-    world.heal().unwrap();
-    pending.client = pending.world.client(1, 0);
-    assert!(pending.ask("XGROUP DELCONSUMER s GROUP_NAME ann").starts_with(':'));
+    world.long_commands.fixed_duration = Some(MILLISECOND);
+    pending.client = pending.world.client(replicas[1], 0);
+    let reply = pending.ask("XGROUP DELCONSUMER s GROUP_NAME ann");
+    let rest: Option<usize> = reply.strip_prefix(':').and_then(|count| count.parse().ok());
+    assert!(rest.is_some_and(|rest| (1..ENTRIES / 2).contains(&rest)), "the first steps have removed some: {reply}");
     assert_eq!(pending.ids("- + 1000"), Vec::from_iter((1..600).step_by(2)));
 }
 
