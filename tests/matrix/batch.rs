@@ -34,8 +34,9 @@ pub(crate) fn run(cells: &[Cell], redis: &mut Client) -> Vec<Outcome> {
     redis.words(&format!("CONFIG SET proto-max-bulk-len {}", settings.argument_bytes())).expect_ok();
     let mut fixtures: Vec<Verdict<_>> = cells.iter().enumerate().map(|(id, cell)| Ok(fixtures_of(cell, id))).collect();
     let mut writer = deployment.writer();
-    // The first expiries start a checkpoint of what was written during the one before, and the second trim the redo logs.
-    for step in [Fixture::writes, Fixture::expiries, Fixture::expiries] {
+    // A medium tree gets its pages only after a few writes. The last expiries but one start a checkpoint of what was written
+    // during the one before, and the last trim the redo logs.
+    for step in [Fixture::writes, Fixture::expiries, Fixture::expiries, Fixture::expiries, Fixture::expiries] {
         for (cell, stored) in cells.iter().zip(&mut fixtures) {
             let commands: Vec<Command> = stored.iter().flatten().flat_map(step).collect();
             if let Err(why) = store(&mut writer, &commands).and_then(|()| store(redis, &commands)) {
