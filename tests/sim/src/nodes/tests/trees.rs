@@ -352,15 +352,17 @@ fn a_late_checkpoint_of_a_deleted_tree_leaves_no_pages_when_its_node_crashes() -
 #[test]
 #[ignore = "slow"]
 fn a_long_checkpoint_renews_its_anchor_and_succeeds() -> Outcome {
-    let (mut world, ..) = slow_checkpoints(12, 300 * MILLISECOND)?;
+    let (mut world, writer, _) = slow_checkpoints(12, 380 * MILLISECOND)?;
+    // A replica that finds such a root idle stores its pages too.
+    let ended = |world: &World| world.machines[writer].count(Metric::Checkpoints);
     world.run_until(world.now + 5 * SECOND)?;
     world.wiretap.anchored = Some(BTreeSet::new());
     world.run_to("a renewal", |world| world.wiretap.anchored.iter().flatten().count() > 0)?;
     world.run_until(world.now + 2 * SECOND)?;
     let renewed = world.wiretap.anchored.iter().flatten().count() as u64;
-    let running = 12 - world.count(Metric::Checkpoints);
+    let running = 12 - ended(&world);
     assert!(running > 0 && renewed >= running, "{running} checkpoints run, and {renewed} anchors are renewed");
-    world.run_to_count(Metric::Checkpoints, 11)?;
+    world.run_to("the last checkpoint", |world| ended(world) >= 12)?;
     assert_eq!(world.count(Metric::CheckpointsFailed), 0);
     Ok(())
 }

@@ -58,22 +58,26 @@ fn a_listing_shows_a_transaction_right_after_its_reply() {
     assert_catches(script, Mutation::ListingMissesCommit, "is wrong");
 }
 
-/// Lets a slow node create a key in a transaction, and then pipelines a listing at the replica that answers it.
-fn list_after_copy(world: &mut World, key: &str, listing: &str, count: usize) -> Vec<String> {
+/// Lets a slow node create a key in a transaction, and then pipelines a listing at the replica that answers it. Each of some
+/// connections sends it `count` times.
+fn list_after_copy(world: &mut World, key: &str, listing: &str, connections: usize, count: usize) -> Vec<String> {
     let replicas = world.replicas_of(key);
-    let (lister, writer) = (world.client(replicas[0], 0), world.client(replicas[2], 0));
+    let listers: Vec<Client> = (0..connections).map(|_| world.client(replicas[0], 0)).collect();
+    let writer = world.client(replicas[2], 0);
     world.delay_messages_of(replicas[2], 30 * MILLISECOND);
     world.say(writer, &format!("MULTI; INCR k:a; COPY k:a {key}; EXEC"));
     assert!(world.receive(writer, 4)[3].ends_with(" :1"));
-    world.say(lister, &vec![listing; count].join("; "));
-    world.receive(lister, count)
+    for lister in &listers {
+        world.say(*lister, &vec![listing; count].join("; "));
+    }
+    listers.iter().flat_map(|lister| world.receive(*lister, count)).collect()
 }
 
 #[test]
 fn thousands_of_listings_wait_for_a_transaction() {
     let script = || {
         let (mut world, _) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
-        let replies = list_after_copy(&mut world, "k:b", "DBSIZE", 3000);
+        let replies = list_after_copy(&mut world, "k:b", "DBSIZE", 1, 3000);
         let stale = replies.iter().filter(|reply| *reply != ":2").count();
         assert!(stale <= 1024, "more than 1,024 have to wait");
         assert_eq!(stale, 0);
@@ -86,12 +90,14 @@ fn a_listing_without_room_to_wait_is_refused() {
     let (mut world, _) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
     // It asks only one replica, which parses the count after the wait.
     let long_listing = format!("CLUSTER GETKEYSINSLOT 0 {}", "z".repeat(60_000));
-    let mut replies = list_after_copy(&mut world, "k:b", &long_listing, 300);
+    // One connection's commands in flight cannot fill the room.
+    let mut replies = list_after_copy(&mut world, "k:b", &long_listing, 3, 100);
+    replies.sort();
     replies.dedup();
-    let [first, refusal] = &replies[..] else { panic!("{replies:?}") };
-    assert_eq!(first, "-ERR Invalid number of keys");
+    let [refusal, answer] = &replies[..] else { panic!("{replies:?}") };
+    assert_eq!(answer, "-ERR Invalid number of keys");
     assert!(refusal.starts_with("-BUSY too many"), "{refusal}");
-    assert_eq!(list_after_copy(&mut world, "k:c", "DBSIZE", 1), [":3"], "the room is free again");
+    assert_eq!(list_after_copy(&mut world, "k:c", "DBSIZE", 1, 1), [":3"], "the room is free again");
 }
 
 #[test]
