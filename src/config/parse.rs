@@ -122,7 +122,8 @@ pub(super) fn coalesce_requests(raw: &Raw) -> Result<Duration, String> {
 
 pub(super) fn time_slice(raw: &Raw) -> Result<Duration, String> {
     let slice = duration_or_zero(raw)?;
-    let (least, most) = (ConfigLimits::TIME_SLICE_MIN, ConfigLimits::TIME_SLICE_MAX);
+    let least = ConfigLimits::TIME_SLICE_MIN;
+    let most = ConfigLimits::TIME_SLICE_MAX;
     if (least..=most).contains(&slice) {
         Ok(slice)
     } else {

@@ -16,7 +16,8 @@ fn standalone(seed: u64) -> Node {
 }
 
 fn prepare(node: &mut Node) -> WriteBatch {
-    let (engine, mut batch) = (&mut node.cores[0], WriteBatch::default());
+    let engine = &mut node.cores[0];
+    let mut batch = WriteBatch::default();
     let key = engine.key(KEY, partition_of(KEY));
     engine.prepare_write(&mut batch, &key, Write::value(b"new", 0), node.now_ms).unwrap();
     batch

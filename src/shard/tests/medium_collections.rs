@@ -121,7 +121,8 @@ fn load_lists(clients: usize, depth: usize) -> usize {
     fleet.nodes[0].bytes_max = 8 << 10;
     let mut clients: Vec<_> = (0..clients).map(|_| (fleet.nodes[0].connect(0), 0)).collect();
     let elements = format!(" {}", "e".repeat(100)).repeat(40);
-    let (mut sent, mut most_bytes) = (0, 0);
+    let mut sent = 0;
+    let mut most_bytes = 0;
     for _ in 0..20_000 {
         let node = &mut fleet.nodes[0];
         for (client, in_flight) in &mut clients {

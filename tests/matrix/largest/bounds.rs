@@ -94,7 +94,7 @@ impl Outcome {
 
     pub(super) const HEADING: &str = "share  heap MiB  accounted  resident   work ms    CPU ms";
 
-    /// The figures below [`Outcome::HEADING`], and the most telling error.
+    /// A row of the table with [`Outcome::HEADING`]. It ends with the first mistake, or else the failure, or else the refusal.
     pub(super) fn figures(&self) -> String {
         let Peaks { heap_bytes, accounted_bytes, resident_bytes, work_ns, cpu_ns } = self.peaks;
         let [heap, accounted, resident] =

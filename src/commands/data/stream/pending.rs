@@ -60,7 +60,9 @@ impl<'a> Query<'a> {
 
     /// It reads ranges of doubling length, so early matches need few pages, and late ones few fetches.
     fn run<'s>(self, stream: Stream<'s>, group: &[u8], now_ms: u64) -> Result<Vec<Pending<'s>>, Missing> {
-        let (mut left, mut step, mut found) = (self.ranks(stream, group)?, self.count, Vec::new());
+        let mut left = self.ranks(stream, group)?;
+        let mut step = self.count;
+        let mut found = Vec::new();
         while !left.is_empty() && found.len() < self.count {
             let ranks = End::Front.take(step, left.clone());
             left.start = ranks.end;

@@ -104,7 +104,9 @@ async fn tend<D: Disk>(io: &ExecutionIo<D>, sweep: &mut Sweep, object: &ReadObje
     if let Some((stored, clock)) = stored.zip(clock)
         && !object.has_hidden_values()
     {
-        let (owner, tree, stored) = (sweep.owner.clone(), sweep.tree, stored.to_vec());
+        let owner = sweep.owner.clone();
+        let tree = sweep.tree;
+        let stored = stored.to_vec();
         io.with(move |execution, core| {
             execution.trees.checkpoints.note_stored_root(core, &owner.borrow(), (tree, &stored), clock);
         })

@@ -551,7 +551,8 @@ fn nodes_join_a_read_only_core_that_has_completed_its_transactions() {
 /// when the records of the partitions that it has handed off are gone. Returns the length of a value that only the redo record
 /// had, after two more bytes.
 fn length_after_joins(machines: usize, coordinator: u16) -> String {
-    let (mut node, owner) = (Standalone::start(Shape { machines, ..durable() }), (coordinator + 1) % 3);
+    let mut node = Standalone::start(Shape { machines, ..durable() });
+    let owner = (coordinator + 1) % 3;
     node.block_log(owner);
     assert_eq!(node.ask(&format!("MULTI; SET a@{coordinator} new; SET b@{owner} new; EXEC")), "*2 +OK +OK");
     node.grow();
