@@ -6,6 +6,8 @@
 
 #![allow(unsafe_code)] // SAFETY: each item below says why it is sound.
 
+mod mappings;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -27,20 +29,24 @@ const SLACK_SHARE: u64 = 64;
 /// An allocation of this size causes a check, because one event-loop iteration can make many.
 const LARGE_BYTES: usize = 2 << 20;
 
-/// The server's allocator: mimalloc, which gives each core a heap of its own. With the feature `testing` it also counts.
+/// The server's allocator: mimalloc, which gives each core a heap of its own. Huge blocks are mappings instead. With the feature
+/// `testing` it also counts.
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: each method passes its arguments and its caller's guarantees on to mimalloc. Neither `make_room` nor the
-// counters allocate.
+// SAFETY: a block's layout decides whether it belongs to mimalloc or to `mappings`, and callers pass the layout with which they
+// got it. Each method passes its caller's guarantees on to that owner. Neither `make_room` nor the counters allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.size() >= LARGE_BYTES {
-            make_room(layout.size());
-        }
         #[cfg(feature = "testing")]
         heap::count_allocation(layout.size());
+        if layout.size() >= LARGE_BYTES {
+            make_room(layout.size());
+            if mappings::is_huge(layout) {
+                return mappings::allocate(layout.size());
+            }
+        }
         // SAFETY: see above.
         unsafe { MiMalloc.alloc(layout) }
     }
@@ -49,6 +55,9 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         #[cfg(feature = "testing")]
         heap::count_allocation(layout.size());
+        if mappings::is_huge(layout) {
+            return mappings::allocate(layout.size());
+        }
         // SAFETY: see above.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
@@ -57,22 +66,60 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         #[cfg(feature = "testing")]
         heap::count_release(layout.size());
+        if mappings::is_huge(layout) {
+            // SAFETY: see above.
+            return unsafe { mappings::free(pointer, layout.size()) };
+        }
         // SAFETY: see above.
         unsafe { MiMalloc.dealloc(pointer, layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        if bytes >= LARGE_BYTES {
-            make_room(bytes);
+        if bytes.max(layout.size()) >= LARGE_BYTES {
+            // SAFETY: see above.
+            return unsafe { self.resize_large(pointer, layout, bytes) };
         }
         #[cfg(feature = "testing")]
-        {
-            heap::count_release(layout.size());
-            heap::count_allocation(bytes);
-        }
+        heap::count_copy(layout.size(), bytes);
         // SAFETY: see above.
         unsafe { MiMalloc.realloc(pointer, layout, bytes) }
+    }
+}
+
+impl Allocator {
+    /// # Safety
+    ///
+    /// As [`GlobalAlloc::realloc`].
+    #[cold]
+    unsafe fn resize_large(&self, pointer: *mut u8, old: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the caller guarantees that the new size is valid for the old alignment.
+        let new = unsafe { Layout::from_size_align_unchecked(bytes, old.align()) };
+        match (mappings::is_huge(old), mappings::is_huge(new)) {
+            (false, false) => {
+                make_room(bytes);
+                #[cfg(feature = "testing")]
+                heap::count_copy(old.size(), bytes);
+                // SAFETY: the block is mimalloc's, and stays so.
+                unsafe { MiMalloc.realloc(pointer, old, bytes) }
+            }
+            (true, true) => {
+                make_room(bytes.saturating_sub(old.size()));
+                #[cfg(feature = "testing")]
+                heap::count_remapping(old.size(), bytes);
+                // SAFETY: the block is a mapping, and stays one.
+                unsafe { mappings::resize(pointer, old.size(), bytes) }
+            }
+            // SAFETY: the new block is apart from the old one, and both have at least the copied bytes.
+            _ => unsafe {
+                let moved = self.alloc(new);
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(pointer, old.size().min(bytes));
+                    self.dealloc(pointer, old);
+                }
+                moved
+            },
+        }
     }
 }
 
@@ -139,6 +186,29 @@ impl Process {
         if is_near_limit && bytes + added_bytes > self.lowest_bytes + self.limit_bytes / SLACK_SHARE {
             mimalloc::collect(true);
             self.lowest_bytes = self.anonymous_bytes().unwrap_or(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_when_it_becomes_huge_grows_and_shrinks() {
+        let layout = |bytes| Layout::from_size_align(bytes, 8).unwrap();
+        let mut bytes = 4096;
+        // SAFETY: each call gets the block's current layout, and each access is within its size.
+        unsafe {
+            let mut block = Allocator.alloc_zeroed(layout(bytes));
+            block.add(4095).write(7);
+            for next in [3 << 20, 40 << 20, (90 << 20) + 1, 34 << 20, 4096] {
+                block = Allocator.realloc(block, layout(bytes), next);
+                assert_eq!((block.read(), block.add(4095).read()), (0, 7), "from {bytes} to {next}");
+                block.add(next - 1).write(7);
+                bytes = next;
+            }
+            Allocator.dealloc(block, layout(bytes));
         }
     }
 }

@@ -33,6 +33,19 @@ pub(crate) fn count_release(bytes: usize) {
     LIVE_BYTES.fetch_sub(bytes, Relaxed);
 }
 
+/// Counts a block that is replaced by one of another size.
+#[inline]
+pub(crate) fn count_copy(old_bytes: usize, new_bytes: usize) {
+    count_release(old_bytes);
+    count_allocation(new_bytes);
+}
+
+/// Counts a block that changes its size without a copy. Only its growth is new memory.
+pub(crate) fn count_remapping(old_bytes: usize, new_bytes: usize) {
+    count_release(old_bytes.saturating_sub(new_bytes));
+    count_allocation(new_bytes.saturating_sub(old_bytes));
+}
+
 pub(super) fn allocated_by_this_thread() -> Allocated {
     OF_THREAD.get()
 }
