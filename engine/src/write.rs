@@ -367,7 +367,9 @@ impl<D: Disk> Engine<D> {
         let max = self.config.limits.record_bytes_max();
         let (key_bytes, value_bytes, entries) = (fields.key.len(), fields.value.len(), fields.context.len());
         if key_bytes > record::KEY_BYTES_MAX || value_bytes > record::VALUE_BYTES_MAX || entries > CONTEXT_ENTRIES_MAX {
-            return Err(Refusal::TooLarge { bytes: key_bytes + value_bytes + size_of_val(fields.context), max });
+            let bytes = key_bytes + value_bytes + size_of_val(fields.context);
+            let max = if value_bytes > record::VALUE_BYTES_MAX { key_bytes + record::VALUE_BYTES_MAX } else { max };
+            return Err(Refusal::TooLarge { bytes, max });
         }
         let bytes = record::encoded_bytes(fields);
         if bytes > max { Err(Refusal::TooLarge { bytes, max }) } else { Ok(bytes) }
