@@ -29,7 +29,7 @@ fn crc16(bytes: &[u8]) -> u16 {
 /// none.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = memchr::memchr(b'{', key) else {
+    let Some(open) = first_brace(key) else {
         return key;
     };
     let rest = &key[open + 1..];
@@ -37,6 +37,19 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
         None | Some(0) => key,
         Some(close) => &rest[..close],
     }
+}
+
+/// `memchr` reads a key of under 16 bytes one byte at a time. Two words that may overlap cover most such keys at once.
+#[inline]
+fn first_brace(key: &[u8]) -> Option<usize> {
+    let has_brace = |word: &[u8; 8]| word.iter().fold(false, |found, byte| found | (*byte == b'{'));
+    if key.len() <= 16
+        && let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk())
+        && !(has_brace(first) | has_brace(last))
+    {
+        return None;
+    }
+    memchr::memchr(b'{', key)
 }
 
 /// The partition of a slot, given the partition count.
@@ -103,6 +116,16 @@ mod tests {
         for (key, tag) in tags {
             assert_eq!(hash_tag(key), tag, "{}", key.escape_ascii());
             assert_eq!(of_key(key), of_key(tag));
+        }
+    }
+
+    #[test]
+    fn a_tag_is_found_at_every_position() {
+        for before in 0..20 {
+            for behind in 0..20 {
+                let key = format!("{}{{t}}{}", "x".repeat(before), "x".repeat(behind));
+                assert_eq!(hash_tag(key.as_bytes()), b"t", "{key}");
+            }
         }
     }
 
