@@ -27,6 +27,8 @@ const SCAN_STEPS_MAX: usize = 16;
 const SCANNED_IN_TREE_MAX: usize = 10_000;
 /// A reply with so many elements of a tree is written at once on the core, also within a transaction.
 const SHORT_REPLY_MAX: usize = 16 << 10;
+/// About what a reply adds to each random element.
+const DRAW_BYTES: usize = 16;
 
 /// Whether an argument is this option.
 pub(crate) fn is(argument: &[u8], option: &str) -> bool {
@@ -288,11 +290,9 @@ fn dense_sample<'e>(
     count: usize,
     from: Elements<'e>,
 ) -> Result<impl ExactSizeIterator<Item = Element<'e>> + use<'e>, Stop> {
-    let bytes = count.saturating_mul(16);
-    check_reply_bytes(bytes)?;
-    let ranks: Vec<usize> = (0..count).map(|_| scope.random_below(from.len())).collect();
+    let ranks = repeated_ranks(scope, count, from)?;
     let all: Vec<Element<'e>> = from.range(0..from.len())?.collect();
-    check_reply_bytes(ranks.iter().fold(bytes, |sum, rank| sum + all[*rank].label.len() + all[*rank].value.len()))?;
+    check_sample_bytes(ranks.iter().map(|rank| all[*rank]))?;
     Ok(ranks.into_iter().map(move |rank| all[rank]))
 }
 
@@ -311,14 +311,22 @@ pub(crate) fn check_reply_bytes(bytes: usize) -> Result<(), Stop> {
     }
 }
 
+/// The ranks of live elements for so many independent draws, unless their reply would be too long in any case.
+fn repeated_ranks(scope: &mut Scope<'_>, count: usize, from: Elements<'_>) -> Result<Vec<usize>, Stop> {
+    check_reply_bytes(count.saturating_mul(DRAW_BYTES))?;
+    let length = from.live_len(scope.now_ms)?;
+    Ok((0..count).map(|_| scope.random_below(length)).collect())
+}
+
+fn check_sample_bytes<'e>(chosen: impl Iterator<Item = Element<'e>>) -> Result<(), Stop> {
+    check_reply_bytes(chosen.map(|element| DRAW_BYTES + element.label.len() + element.value.len()).sum())
+}
+
 /// Random elements that may repeat.
 fn repeated_sample<'e>(scope: &mut Scope<'_>, count: usize, from: Elements<'e>) -> Result<Vec<Element<'e>>, Stop> {
-    let bytes = count.saturating_mul(16);
-    check_reply_bytes(bytes)?;
-    let length = from.live_len(scope.now_ms)?;
-    let ranks: Vec<usize> = (0..count).map(|_| scope.random_below(length)).collect();
+    let ranks = repeated_ranks(scope, count, from)?;
     let chosen = at_random_ranks(scope, from, &ranks)?;
-    check_reply_bytes(chosen.iter().fold(bytes, |sum, element| sum + element.label.len() + element.value.len()))?;
+    check_sample_bytes(chosen.iter().copied())?;
     Ok(chosen)
 }
 
