@@ -16,7 +16,7 @@ impl OwnedArgs {
     #[inline(always)]
     pub fn of(args: Args<'_>) -> Self {
         let mut bytes = Vec::with_capacity(args.iter().map(|argument| argument.len()).sum());
-        let mut ends = SmallVec::new();
+        let mut ends = SmallVec::with_capacity(args.len());
         for argument in args {
             bytes.extend_from_slice(argument);
             ends.push(bytes.len());
@@ -52,7 +52,7 @@ impl OwnedArgs {
     /// The arguments.
     #[inline]
     pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
-        let mut arguments = SmallVec::new();
+        let mut arguments = SmallVec::with_capacity(self.ends.len());
         let mut start = 0;
         for &end in &self.ends {
             arguments.push(&self.bytes[start..end]);

@@ -8,7 +8,7 @@ use super::Shard;
 use super::clients::Clients;
 use super::core::Core;
 use super::execution::request::{Reply, ReplyBytes, ReplyTo};
-use super::execution::{Answers, Execution};
+use super::execution::{Answers, Execution, move_reply};
 use super::links::Links;
 use super::routing::Routing;
 use crate::peers::Channel;
@@ -32,6 +32,12 @@ impl<D: Disk> Shard<D> {
     pub(super) fn reply(&mut self, to: ReplyTo, reply: &[u8]) {
         let (core, _, mut router) = self.layers();
         router.reply(core, to, reply);
+    }
+
+    /// The same without a copy of a large one.
+    pub(super) fn reply_with(&mut self, to: ReplyTo, reply: Vec<u8>) {
+        let (core, _, mut router) = self.layers();
+        move_reply(&mut router, core, to, ReplyBytes::from_vec(reply));
     }
 
     /// Sends an error reply.

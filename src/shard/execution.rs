@@ -117,6 +117,7 @@ use watches::Watches;
 use worker::Worker;
 
 pub use answers::Answers;
+pub(super) use answers::move_reply;
 pub use engine_key::Fetched;
 
 /// The parts of a core that follow its writes.
@@ -556,7 +557,7 @@ impl<D: Disk> Execution<D> {
                 self.transactions.on_log_commit(commit, true);
                 core.notifier.on_log_commit(commit, true);
                 while let Some((to, reply)) = self.commits.pop_durable(commit) {
-                    answers.reply(core, to, &reply);
+                    move_reply(answers, core, to, reply);
                 }
             }
             engine::Event::Failed(commit) => {

@@ -57,7 +57,7 @@ impl<D: Disk> Shard<D> {
                 Call::Send { parts, reply_bytes_max, replies } => self.send_parts(parts, reply_bytes_max, replies),
                 Call::Operate { request, replies } => self.operate_for_job(request, replies),
                 Call::EndRecording { trace, spans } => spans.send(self.core.tracer.end(trace)),
-                Call::Reply { to, reply } => self.reply(to, &reply),
+                Call::Reply { to, reply } => self.reply_with(to, reply),
                 Call::Found { token, finding } => {
                     self.execution.transactions.on_finding(token, finding.map_err(ErrorReply::into_bytes));
                 }

@@ -39,7 +39,9 @@ pub(crate) static ROWS: &[Row] = rows! { Generic:
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let Some(content) = call.key.read()? else { return call.reply.null() };
     let value = with_live_fields(value_of(&content.whole()?)?, call.scope.now_ms);
-    call.reply.bulk_or_null(value.as_ref().map(annulus_rdb::dump).as_deref())
+    // Each form of the value is freed as soon as the next one is made.
+    let payload = value.map(|value| annulus_rdb::dump(&value));
+    call.reply.bulk_or_null(payload.as_deref())
 }
 
 /// Drops the expired fields of a hash; `None` if those are all. An expiry of Valkey that is later than commands allow

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use annulus_net::resp::writer;
 
-use super::request::{Reply, ReplyTo};
+use super::request::{Reply, ReplyBytes, ReplyTo};
+use crate::limits;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
@@ -44,4 +45,17 @@ pub trait Answers {
             Reply::Ready
         });
     }
+}
+
+/// As [`Answers::reply`], but a large reply becomes its destination's buffer if that is empty, which saves a copy.
+#[inline]
+pub(in crate::shard) fn move_reply(answers: &mut impl Answers, core: &mut Core, to: ReplyTo, reply: ReplyBytes) {
+    answers.answer(core, to, |_, out| {
+        if reply.len() >= limits::LARGE_VALUE_BYTES && out.is_empty() {
+            *out = reply.into_vec();
+        } else {
+            out.extend_from_slice(&reply);
+        }
+        Reply::Ready
+    });
 }

@@ -30,7 +30,7 @@ use super::long_command::LongCommand;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
 use super::request::{ReplyBytes, ReplyTo, Request, discard_reply};
-use super::task::{CommitMode, Task, TaskKind};
+use super::task::{CommitMode, Origin, Task, TaskKind};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
 use crate::commands::blocking;
@@ -188,7 +188,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Lets a command stop as a long one if it reads much of a tree. Scripts have a time limit instead.
     #[inline(always)]
     fn limit_reads(&mut self, core: &Core, request: &Request<'_>) {
-        if self.may_detach && request.row.route != Route::Script {
+        if self.may_detach && !matches!(request.row.route, Route::Script) {
             self.source.limit_reads(core.slices.arguments_max.saturating_mul(READ_ELEMENTS_PER_ARGUMENT));
         }
     }
@@ -350,16 +350,20 @@ impl<'a, D: Disk> Batch<'a, D> {
             self.source.tree().filter(|open| open.obstacle.is_none())?;
         }
         task.stops.count_fetch(core);
-        let waiters = task.command()?.with(|request| self.consult_observers(core, request));
         // The calls of a script on the thread stay unknown, and its key may expire before it returns.
         core.collections.script_reader = task.target().options.client;
-        task.command()?.with(|request| self.track(core, request, true));
+        let waiters = task.command()?.with(|request| {
+            let waiters = self.consult_observers(core, request);
+            self.track(core, request, true);
+            waiters
+        });
         let mut key = DetachedKey::of(&mut self.source);
         key.waiters = waiters;
         let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));
         key.new_id = Some(self.source.new_id(&core.cluster, core.now.unix_ms, value_dot));
         key.tree = self.source.take_tree();
-        let mut command = LongCommand::new(core, task.command()?.clone(), key, task.stops.seed());
+        let Origin::Client(parked) = &mut task.origin else { unreachable!("it has a command") };
+        let mut command = LongCommand::new(core, parked.share(), key, task.stops.seed());
         command.continue_from(task.progress());
         Some(command)
     }

@@ -14,6 +14,7 @@ use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task, TaskKind};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
+use crate::commands::table::Command;
 use crate::commands::unit;
 use crate::node::shared::memory_budget::{MemoryRequest, Place};
 use crate::node::telemetry::metrics::Metric;
@@ -163,8 +164,9 @@ impl<D: Disk> Execution<D> {
         let first = queue.next_task().filter(|first| matches!(first.kind, TaskKind::Run(_)));
         let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
         let mode = if core.cluster.is_standalone() { CommitMode::Local } else { first.least_mode };
-        let combines =
-            core.reservations.is_large(command.bytes()) && unit::has_excerpts(command.row, &command.arguments());
+        let combines = core.reservations.is_large(command.bytes())
+            && command.row.command() == Some(Command::Exec)
+            && unit::has_excerpts(command.row, &command.arguments());
         let bytes = self.record_bytes(core, &command.target().key).max(if combines { command.bytes() } else { 0 });
         let to = command.to;
         let client = command.asker.client;

@@ -65,7 +65,7 @@ use super::transaction::CleanupWaiter;
 use super::trees::{PendingCheckpoint, Trees, UnfinishedReply};
 use super::worker::{RUN_NS_MAX, is_long};
 use super::write_set::WriteSet;
-use super::{Answers, Execution};
+use super::{Answers, Execution, move_reply};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Change;
 use crate::commands::read_object::ReadObject;
@@ -537,18 +537,24 @@ impl<D: Disk> Execution<D> {
         if round.has_next_step() {
             return self.begin_next_step(round);
         }
-        self.end_tasks(round, |_, to, reply| answers.reply(core, to, reply));
+        self.end_tasks(round, |_, to, reply| move_reply(answers, core, to, reply));
     }
 
     /// Ends a batch, and lets `send` deliver the reply of each command.
     #[inline]
-    pub(super) fn end_tasks(&mut self, mut round: Round, mut send: impl FnMut(&mut Self, ReplyTo, &[u8])) {
-        for task in &round.tasks {
+    pub(super) fn end_tasks(&mut self, mut round: Round, mut send: impl FnMut(&mut Self, ReplyTo, ReplyBytes)) {
+        for task in &mut round.tasks {
+            let reply = std::mem::take(&mut task.reply);
             let Some(command) = self.tasks.end_task(task) else { continue };
             let superseded = self.queues.end(command.queue());
             match round.long_reply.take() {
-                None => superseded.into_iter().chain([command.to]).for_each(|to| send(self, to, &task.reply)),
-                Some(reply) => self.trees.finish_in_steps(*reply),
+                None => {
+                    for to in superseded {
+                        send(self, to, reply.clone());
+                    }
+                    send(self, command.to, reply);
+                }
+                Some(unfinished) => self.trees.finish_in_steps(*unfinished),
             }
         }
         self.tasks.end_batch(round.hash);

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a command's key is hashed once, on the core that runs it, and its hash stays with it when it has to wait.
 
+use std::ops::Deref;
+use std::sync::Arc;
+
 use annulus_engine::Key;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
@@ -273,6 +276,25 @@ fn carries_context(row: &Row, options: ClientOptions) -> bool {
     consistency.attributes && row.command().is_some_and(|command| dynamo::has_attribute(command, consistency))
 }
 
+/// The arguments of a parked command. A long command shares them with its thread.
+#[derive(Debug, Clone)]
+enum ParkedArgs {
+    Own(OwnedArgs),
+    Shared(Arc<OwnedArgs>),
+}
+
+impl Deref for ParkedArgs {
+    type Target = OwnedArgs;
+
+    #[inline(always)]
+    fn deref(&self) -> &OwnedArgs {
+        match self {
+            Self::Own(args) => args,
+            Self::Shared(args) => args,
+        }
+    }
+}
+
 /// A command with its own copy of its arguments.
 #[derive(Debug, Clone)]
 pub struct Parked {
@@ -292,7 +314,7 @@ pub struct Parked {
     pub(super) policy: Policy,
     /// Which argument is its key, and the key's hash.
     key: Option<(usize, u128)>,
-    args: OwnedArgs,
+    args: ParkedArgs,
 }
 
 impl Parked {
@@ -306,7 +328,15 @@ impl Parked {
             assert_eq!(args[argument].len(), key.bytes.len(), "the key is one of the arguments");
             (argument, key.hash)
         });
-        Self { row, protocol, asker, to, partition, database, key, policy, args: OwnedArgs::of(args) }
+        Self { row, protocol, asker, to, partition, database, key, policy, args: ParkedArgs::Own(OwnedArgs::of(args)) }
+    }
+
+    /// A clone that does not copy the arguments.
+    pub(super) fn share(&mut self) -> Self {
+        if let ParkedArgs::Own(args) = &mut self.args {
+            self.args = ParkedArgs::Shared(Arc::new(std::mem::take(args)));
+        }
+        self.clone()
     }
 
     /// Lends it as a request.

@@ -25,7 +25,7 @@ use super::task::{CommitMode, TaskKind, take_batch};
 use super::task_queues::BatchState;
 use super::waiting::CommitWaiters;
 use super::worker::is_long;
-use super::{Answers, Applied, Execution, Fetched};
+use super::{Answers, Applied, Execution, Fetched, move_reply};
 use crate::commands::call::{self};
 use crate::commands::data::{self, Outcome};
 use crate::commands::draft::Change;
@@ -154,11 +154,11 @@ impl Committed {
         commits: &mut CommitWaiters,
         answers: &mut impl Answers,
         to: ReplyTo,
-        reply: &[u8],
+        reply: ReplyBytes,
     ) {
         match self {
-            Self::After(Some(commit)) => commits.push(*commit, to, reply),
-            Self::After(None) => answers.reply(core, to, reply),
+            Self::After(Some(commit)) => commits.push_owned(*commit, to, reply),
+            Self::After(None) => move_reply(answers, core, to, reply),
             Self::Refused(error) => answers.reply(core, to, error),
         }
     }
@@ -396,7 +396,7 @@ impl<D: Disk> Execution<D> {
         drop(batch);
         committed.commit_events(core, &mut open.events);
         for (to, reply) in std::mem::take(&mut open.replies) {
-            committed.reply(core, &mut self.commits, answers, to, &reply);
+            committed.reply(core, &mut self.commits, answers, to, reply);
         }
         self.tasks.end_batch(hash);
         true

@@ -18,10 +18,16 @@ pub struct CommitWaiters {
 impl CommitWaiters {
     /// Adds a reply.
     pub fn push(&mut self, commit: Commit, to: ReplyTo, reply: &[u8]) {
+        self.push_owned(commit, to, ReplyBytes::from_slice(reply));
+    }
+
+    /// The same without a copy.
+    #[inline(always)]
+    pub(super) fn push_owned(&mut self, commit: Commit, to: ReplyTo, reply: ReplyBytes) {
         assert!(!reply.is_empty(), "a commit's waiter gets a reply");
         let queue = &mut self.queues[usize::from(commit.instance)];
         self.bytes += reply.len();
-        let waiter = (commit, to, ReplyBytes::from_slice(reply));
+        let waiter = (commit, to, reply);
         if queue.back().is_none_or(|(last, ..)| *last <= commit) {
             return queue.push_back(waiter);
         }

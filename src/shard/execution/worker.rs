@@ -48,7 +48,9 @@ const _: () = assert!(Limits::ACCEPT_WAIT_US > RENEWAL_US + limits::TICK.as_micr
 #[inline(always)]
 pub(super) fn is_long(core: &Core, request: &Request<'_>) -> bool {
     let arguments_max = core.slices.arguments_max;
-    let has_collections = request.row.name == "restore" || unit::has_excerpts(request.row, request.args);
+    // RESTORE and a unit have over three arguments, so most commands need no further test.
+    let has_collections =
+        request.args.len() > 3 && (request.row.name == "restore" || unit::has_excerpts(request.row, request.args));
     let elements = || request.args.iter().map(|argument| argument.len() / ELEMENT_BYTES).sum::<usize>();
     request.args.len() > arguments_max || has_collections && elements() > arguments_max
 }

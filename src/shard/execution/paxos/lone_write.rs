@@ -79,7 +79,7 @@ fn is_lone(core: &Core, queue: &TaskQueue) -> bool {
     let task = &queue.waiting[0];
     let Some(command) = task.command() else { return false };
     task.least_mode >= CommitMode::Quorum
-        && command.row.route != Route::Script
+        && !matches!(command.row.route, Route::Script)
         && command.row.command() != Some(Command::Exec)
         && !command.asker.tracking.is_set()
 }

@@ -14,8 +14,8 @@ use crate::commands::paged::{LongReply, OpenTree};
 use crate::shard::core::Core;
 use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::Missing;
-use crate::shard::execution::request::{Reply, ReplyTo, Request};
-use crate::shard::execution::{Answers, FAILED_WRITE};
+use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
+use crate::shard::execution::{Answers, FAILED_WRITE, move_reply};
 
 /// The most bytes by which an element is longer in a reply than in its page.
 const FRAMING_BYTES_MAX: usize = 48;
@@ -96,15 +96,7 @@ impl Trees {
         if !first.rest.ranks.is_empty() {
             return self.long_replies.push_front(first);
         }
-        let mut reply = first.rest.reply;
-        answers.answer(core, first.to, |_, out| {
-            if out.is_empty() {
-                std::mem::swap(out, &mut reply)
-            } else {
-                out.append(&mut reply)
-            }
-            Reply::Ready
-        });
+        move_reply(answers, core, first.to, ReplyBytes::from_vec(first.rest.reply));
         self.cache.put(first.hash, first.open);
     }
 }
