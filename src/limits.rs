@@ -118,18 +118,22 @@ pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
-/// A batch with so many keys takes no further transaction, and under `auto` a MULTI with more runs key by key.
+/// Under `auto` a MULTI with more keys runs key by key.
 pub(crate) const BATCH_KEYS_MAX: usize = 10_000;
 /// The most leased locks of transactions on the keys of one core. Each takes one of the 28,672 requests that the core's commands
 /// may have in the replication protocol.
 pub(crate) const LEASES_MAX: usize = 24 << 10;
 /// The memory that a transaction takes for each of its keys, beside the name and a value of 1 KiB or more.
 pub(crate) const TRANSACTION_KEY_BYTES: usize = 3 << 10;
-/// A transaction may write values of so many bytes without reserving memory for them. COPY and RENAME move no more of a
-/// collection that has no pages.
+/// A transaction may write values of so many bytes under any `memory-limit`. COPY and RENAME move no more of a collection that
+/// has no pages.
 pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;
-/// Bytes of the changes, or of the replies, at which a batch takes no further transaction.
+/// Under `auto` a MULTI with more bytes runs key by key. The changes of several transactions share a commit only up to this size.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
+/// A batch takes no further transaction once it has so many keys, or bytes of changes or replies. Its commit holds the core for
+/// a few milliseconds then.
+pub(crate) const FULL_BATCH_KEYS: usize = 2048;
+pub(crate) const FULL_BATCH_BYTES: usize = 1 << 20;
 /// The product of the lengths of the strings that LCS compares. Its table has two bytes for each.
 pub(crate) const LCS_CELLS_MAX: usize = 1 << 25;
 /// Bytes of the replies to a transaction's commands on one key.

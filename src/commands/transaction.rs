@@ -34,7 +34,7 @@ pub(crate) use allowance::Allowance;
 pub(crate) use listings::{KeyOrder, KeyQuery, Listing};
 pub(crate) use lookups::{Finding, Lookup};
 pub(crate) use multi_call::{MultiCall, MultiHandler};
-pub(crate) use workspace::{DuplicateNeed, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Workspace};
+pub(crate) use workspace::{DuplicateNeed, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Thread, Workspace};
 
 /// The ways in which a command can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,6 +138,10 @@ impl Transaction {
             is_traced: false,
             is_pop: false,
         }
+    }
+
+    pub(crate) fn has_script(&self) -> bool {
+        self.statements.iter().any(|statement| statement.script.is_some())
     }
 
     /// Whether the keys that it names fit into memory. Otherwise it is refused without a lock.

@@ -22,8 +22,13 @@ impl Allowance {
         limits::TRANSACTION_KEY_BYTES + NAME_COPIES * name.len()
     }
 
-    /// The memory that has to be reserved for changes of this size.
-    pub(crate) fn reserved_for_changes(change_bytes: usize) -> usize {
+    /// The memory that changes of this size take.
+    pub(crate) fn memory_of_changes(change_bytes: usize) -> usize {
+        CHANGE_COPIES * change_bytes
+    }
+
+    /// The part of that memory which must fit beside the keys and their old values. The rest is reserved as far as it fits.
+    pub(crate) fn required_for_changes(change_bytes: usize) -> usize {
         CHANGE_COPIES * change_bytes.saturating_sub(limits::TRANSACTION_CHANGE_BYTES_MAX)
     }
 
@@ -33,6 +38,6 @@ impl Allowance {
     }
 
     pub(super) fn fits_changes(self, change_bytes: usize) -> bool {
-        Self::reserved_for_changes(change_bytes) <= self.bytes
+        Self::memory_of_changes(change_bytes) <= self.bytes
     }
 }

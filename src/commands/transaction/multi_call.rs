@@ -67,6 +67,14 @@ fn borrow<'k>(keys: &'k mut [LayeredKey], own: usize, inputs: &Inputs<'k>) -> (&
     (key, others)
 }
 
+/// Limits the reads of a step's own key. A command that combines other keys announces its work on them instead.
+#[inline]
+fn limit_reads(key: &mut LayeredKey, elements: usize) {
+    if let Some(open) = key.tree() {
+        open.tree.limit_reads(elements);
+    }
+}
+
 impl MultiCall<'_, '_> {
     pub(crate) fn database(&self) -> Database {
         self.runner.progress.database
@@ -115,6 +123,10 @@ impl MultiCall<'_, '_> {
     fn run_step(&mut self, name: &[u8], inputs: &Inputs<'_>, step: &mut call::Step<'_>) -> Result<(), Stop> {
         let (row, args, runner) = (self.row, self.args, &mut *self.runner);
         let index = runner.enter(name)?;
+        // Earlier steps may have used up the work that the core allows.
+        runner.spend(0)?;
+        let read_limit = runner.read_limit();
+        let bytes_before = self.reply.out.len() + runner.progress.change_bytes;
         if let Some(reader) = runner.transaction.asker.tracked_reader().filter(|_| !row.writes()) {
             for index in inputs.iter().map(|(index, _)| *index).chain([index]) {
                 let readers = &mut runner.table.keys[index].readers;
@@ -135,8 +147,10 @@ impl MultiCall<'_, '_> {
         runner.scope.collections.additions = key.additions.take();
         let scope = Scope { key_name: Some(name), default_expiry_ms, ..runner.scope.reborrow() };
         let reply = ReplyWriter { out: self.reply.out, protocol: self.reply.protocol };
+        limit_reads(key, read_limit);
         let result = call::run_step(Call::new(row, args, key, &mut others, scope, reply), step);
         let key = &mut runner.table.keys[index];
+        limit_reads(key, usize::MAX);
         key.additions = runner.scope.collections.additions.take();
         match result {
             Ok(Change::None) if !row.writes() => {}
@@ -149,6 +163,9 @@ impl MultiCall<'_, '_> {
             Err(_) => {
                 // The step may have made some edits, which no savepoint separates from those of speculated transactions.
                 runner.table.is_void |= runner.table.guesses > 0;
+                if std::mem::take(&mut runner.scope.collections.needs_thread) {
+                    return Err(runner.halt(Halt::Thread));
+                }
                 for index in inputs.iter().map(|(index, _)| *index).chain([index]) {
                     self.note_obstacle(index, may_grow)?;
                 }
@@ -156,6 +173,7 @@ impl MultiCall<'_, '_> {
                 return Err(Stop::NotLoaded);
             }
         }
+        runner.count_copied((self.reply.out.len() + runner.progress.change_bytes).saturating_sub(bytes_before));
         runner.check_limits(self.reply.out.len())
     }
 

@@ -28,6 +28,8 @@ use crate::node::telemetry::logging::panics;
 const CORE_WORK_MAX: usize = 1 << 15;
 /// A value counts as one element for each so many bytes.
 pub(crate) const ELEMENT_BYTES: usize = 16;
+/// Copying so many bytes takes about as long as the work on one element.
+const COPIED_BYTES_PER_ELEMENT: usize = 128;
 /// The memory of a message beside its arguments.
 const MESSAGE_BYTES: usize = 128;
 
@@ -235,6 +237,20 @@ impl Runner<'_> {
         let Some(work) = &mut self.work else { return Ok(()) };
         **work += elements;
         if **work > CORE_WORK_MAX { Err(self.halt(Halt::Thread)) } else { Ok(()) }
+    }
+
+    /// Counts the bytes that a step has read or written. If they were too many for the core, the next step halts.
+    #[inline]
+    pub(super) fn count_copied(&mut self, bytes: usize) {
+        if let Some(work) = &mut self.work {
+            **work += bytes / COPIED_BYTES_PER_ELEMENT;
+        }
+    }
+
+    /// How much of a tree a step may read before it halts: see [`annulus_object::value::tree::Tree::limit_reads`].
+    #[inline]
+    pub(super) fn read_limit(&self) -> usize {
+        if self.work.is_some() { CORE_WORK_MAX / 2 } else { usize::MAX }
     }
 
     /// The index of a key, which is locked or guessed if it is new.

@@ -31,6 +31,19 @@ const PASSES_AT_ONCE: usize = 32;
 /// A batch whose scripts have run for longer commits, and so releases its locks.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
 
+/// The thread that runs a pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Thread {
+    /// A transaction with much work stops, and asks for a separate thread.
+    Core,
+    Separate,
+}
+
+/// Whether scripts have a time limit. On a standalone node they have none, and keep the core as they do in Redis.
+fn has_script_slice(scope: &Scope<'_>) -> bool {
+    scope.scripts.as_ref().is_some_and(|scripts| scripts.slice.is_some())
+}
+
 /// A copy of a locked key.
 #[derive(Default)]
 pub(crate) struct LockedKey {
@@ -152,8 +165,7 @@ impl Workspace {
 
     /// Makes room for the declared keys, and for a few others of each script.
     pub(crate) fn reserve(&mut self, declared: usize) {
-        let has_script = |transaction: &&Arc<Transaction>| transaction.statements.iter().any(|it| it.script.is_some());
-        let expected = declared + 3 * self.transactions.iter().filter(has_script).count();
+        let expected = declared + 3 * self.transactions.iter().filter(|transaction| transaction.has_script()).count();
         self.table.keys.reserve(expected);
         self.table.names.reserve(expected);
         self.declared = declared;
@@ -229,21 +241,21 @@ impl Workspace {
     /// if all have ended, or as many as fit one commit.
     pub(crate) fn run(
         &mut self,
+        thread: Thread,
         mut scope: Scope<'_>,
         lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>,
     ) -> Option<Needs> {
         if self.table.is_certain() {
             self.accept_speculation(&mut scope);
         }
-        let is_on_core = scope.scripts.as_ref().is_some_and(|scripts| scripts.slice.is_some());
         for _ in 0..PASSES_AT_ONCE {
             self.discard_speculation();
             self.table.keys.iter_mut().filter(|key| key.lacks_pages).for_each(LayeredKey::clear_obstacle);
-            let halt = self.pass(&mut scope, lock, is_on_core.then_some(0));
+            let halt = self.pass(thread, &mut scope, lock);
             if self.table.is_certain() {
                 self.discard_speculation();
                 let needs = halt.and_then(|halt| self.needs_of(halt));
-                if needs.is_none() && !is_on_core {
+                if needs.is_none() && !has_script_slice(&scope) {
                     self.table.keys.iter_mut().for_each(LayeredKey::prepare_commit);
                 }
                 return needs;
@@ -261,15 +273,18 @@ impl Workspace {
     /// Runs transactions until the batch is full, or one halts.
     fn pass(
         &mut self,
+        thread: Thread,
         scope: &mut Scope<'_>,
         lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>,
-        mut work: Option<usize>,
     ) -> Option<Halt> {
+        let mut work = 0;
+        let limits_scripts = has_script_slice(scope);
         let collections = &mut scope.collections.with_same_settings();
         let stopwatch = self.stopwatch.unwrap_or(|| 0);
         while let Some(transaction) = self.transactions.get(self.speculated.length).filter(|_| !self.is_full()) {
             let mut next = self.speculated;
             let Prefix { length, totals, hits, misses } = &mut next;
+            let is_limited = thread == Thread::Core && (limits_scripts || !transaction.has_script());
             let runner = Runner {
                 transaction,
                 table: &mut self.table,
@@ -286,7 +301,7 @@ impl Workspace {
                     ..scope.reborrow()
                 },
                 totals,
-                work: work.as_mut(),
+                work: is_limited.then_some(&mut work),
                 progress: Default::default(),
             };
             let began_ns = stopwatch();
@@ -326,10 +341,10 @@ impl Workspace {
         let Prefix { length, totals, .. } = self.speculated;
         length > 0
             && (totals.is_commit_due
-                || totals.change_bytes.max(totals.reply_bytes) >= limits::BATCH_BYTES_MAX
+                || totals.change_bytes.max(totals.reply_bytes) >= limits::FULL_BATCH_BYTES
                 || totals.script_time > SCRIPT_TIME_MAX
-                || self.table.keys.len() >= self.declared + limits::BATCH_KEYS_MAX
-                || self.table.used[Level::Ended as usize].len() >= limits::BATCH_KEYS_MAX)
+                || self.table.keys.len() >= self.declared + limits::FULL_BATCH_KEYS
+                || self.table.used[Level::Ended as usize].len() >= limits::FULL_BATCH_KEYS)
     }
 
     /// What the next transaction needs; `None` if the ended ones have to commit first.

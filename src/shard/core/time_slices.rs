@@ -21,14 +21,18 @@ pub(in crate::shard) enum CommandSource {
     KeyQueues,
     /// They have waited for the next batch of their key.
     Batches,
+    /// They have waited for the next batch of their coordinator.
+    Transactions,
 }
+
+const SOURCES: usize = CommandSource::Transactions as usize + 1;
 
 /// The ends of this iteration's slices, as readings of the stopwatch.
 #[derive(Debug)]
 pub(in crate::shard) struct TimeSlices {
     input_end_ns: u64,
     /// By source; 0 until it has asked for time.
-    ends_ns: [u64; 4],
+    ends_ns: [u64; SOURCES],
     /// A source has commands left, so the core must not sleep.
     pub(in crate::shard) has_yielded: bool,
     /// A command with more arguments is long. Tests lower it.
@@ -37,7 +41,7 @@ pub(in crate::shard) struct TimeSlices {
 
 impl Default for TimeSlices {
     fn default() -> Self {
-        Self { input_end_ns: u64::MAX, ends_ns: [0; 4], has_yielded: false, arguments_max: ARGUMENTS_MAX }
+        Self { input_end_ns: u64::MAX, ends_ns: [0; SOURCES], has_yielded: false, arguments_max: ARGUMENTS_MAX }
     }
 }
 
@@ -52,7 +56,7 @@ impl Core {
     pub(in crate::shard) fn begin_slices(&mut self) {
         self.iteration_began_ns = self.stopwatch_ns();
         self.slices.input_end_ns = self.iteration_began_ns + self.time_slice_ns();
-        self.slices.ends_ns = [0; 4];
+        self.slices.ends_ns = [0; SOURCES];
         self.slices.has_yielded = false;
     }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::commands::table;
+use crate::node::telemetry::metrics::Metric;
 
 const COMMANDS: usize = 300;
 
@@ -30,6 +31,25 @@ fn a_pipeline_of_slow_commands_lets_other_clients_take_turns() {
         let counts: Vec<_> = (1..=COMMANDS).map(|count| format!(":{count}|")).collect();
         assert_eq!(cluster.replies(heavy), counts);
     }
+}
+
+#[test]
+fn a_pipeline_of_large_transactions_takes_several_iterations() {
+    const TRANSACTIONS: u64 = 4;
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.ask(client, "CONFIG SET transactions strict");
+    // No two of them fit into one batch.
+    let keys: String = (0..crate::limits::FULL_BATCH_KEYS / 2 + 1).map(|number| format!(" k{number}")).collect();
+    cluster.say(client, &format!("EXISTS{keys};").repeat(TRANSACTIONS as usize));
+    cluster.begin(0);
+    cluster.arrive(client);
+    slow_down_commands();
+    cluster.end(0);
+    let batches = cluster.cores[0].shard.core.counts.get(Metric::TransactionBatches);
+    assert!((1..TRANSACTIONS).contains(&batches), "{batches}");
+    cluster.settle();
+    assert_eq!(cluster.replies(client), [":0|"; TRANSACTIONS as usize]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::commands::scripts::Scripts;
 use crate::commands::transaction::{
     Allowance, DuplicateNeed, Ending, Finding, KeyOrder, KeyResult, Listing, LockedKey, Lookup, Needs, NodeFacts,
-    Statement, Transaction, Workspace,
+    Statement, Thread, Transaction, Workspace,
 };
 use crate::commands::{glob, table};
 
@@ -135,6 +135,7 @@ impl Store {
     }
 
     pub(super) fn pass(&mut self, workspace: &mut Workspace) -> Option<Needs> {
+        let thread = if self.scripts.slice.is_some() { Thread::Core } else { Thread::Separate };
         let scope = Scope {
             key_name: None,
             now_ms: 1_000_000,
@@ -148,7 +149,7 @@ impl Store {
             is_nested: false,
             waiters: 0,
         };
-        workspace.run(scope, &mut |_| None)
+        workspace.run(thread, scope, &mut |_| None)
     }
 
     fn supply(&mut self, workspace: &mut Workspace, needs: Needs) {

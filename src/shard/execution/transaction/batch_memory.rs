@@ -14,6 +14,8 @@ const REPLICATED_COPIES: usize = 4;
 const PAGE_COPIES: usize = 2;
 /// Keys with small values need no reservation below this sum.
 const UNRESERVED_KEY_BYTES: usize = 4 << 20;
+/// Smaller changes need none either.
+const UNRESERVED_CHANGE_BYTES: usize = 256 << 10;
 
 pub(super) fn allowance(core: &Core) -> Allowance {
     Allowance::of(core.node.memory_budget.command_bytes_max())
@@ -26,7 +28,7 @@ enum Part {
     Pages(u128),
     /// The sum of the keys and their small values.
     Keys,
-    /// The replies, and the largest changes.
+    /// The replies and the changes.
     Results,
 }
 
@@ -106,8 +108,19 @@ impl BatchMemory {
 
     /// Returns whether the batch may commit with these replies and changes.
     pub(super) fn try_add_results(&self, reply_bytes: usize, change_bytes: usize) -> bool {
-        let bytes = reply_bytes + Allowance::reserved_for_changes(change_bytes);
+        let mut bytes = reply_bytes + Allowance::required_for_changes(change_bytes);
+        if change_bytes >= UNRESERVED_CHANGE_BYTES {
+            let wanted_bytes = reply_bytes + Allowance::memory_of_changes(change_bytes);
+            bytes = bytes.max(wanted_bytes.min(self.room_for(Part::Results)));
+        }
         bytes < self.0.large_bytes || self.try_add(Part::Results, bytes)
+    }
+
+    /// The size to which a part may grow before the batch is too large.
+    fn room_for(&self, part: Part) -> usize {
+        let account = self.account();
+        let other_bytes = account.needed_bytes - account.parts.get(&part).unwrap_or(&0);
+        self.bytes_max().saturating_sub(other_bytes)
     }
 
     fn try_add(&self, part: Part, bytes: usize) -> bool {

@@ -34,8 +34,8 @@ use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::Route;
 use crate::commands::transaction::{
-    Ending, Finding, KeyOrder, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Refusal, RefusalKind, WithoutMajority,
-    Workspace,
+    Ending, Finding, KeyOrder, KeyResult, KeyUse, LockedKey, Needs, NodeFacts, Refusal, RefusalKind, Thread,
+    WithoutMajority, Workspace,
 };
 use crate::config::runtime::TransactionMode;
 use crate::node::shared::memory_budget::{Place, Reservation};
@@ -468,7 +468,7 @@ impl<D: Disk> Execution<D> {
             Some(attempt.accept(key.hash, grant, &batch.memory))
         };
         core.start_timing();
-        let needs = workspace.run(Scope { now_ms, ..core.scope(None) }, lock);
+        let needs = workspace.run(Thread::Core, Scope { now_ms, ..core.scope(None) }, lock);
         batch.phase = Phase::Locking(workspace);
         self.after_pass(core, batch, needs);
     }

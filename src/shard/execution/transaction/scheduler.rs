@@ -16,6 +16,7 @@ use crate::commands::transaction::{Ending, RefusalKind, Transaction};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::core::time_slices::CommandSource;
 use crate::shard::execution::owned_key::{OwnedKey, owned_key};
 use crate::shard::execution::request::client_hash;
 
@@ -114,7 +115,7 @@ impl Scheduler {
             if let Some(suspended) = self.suspended.get_mut(&next.transaction.asker.client) {
                 suspended.push(next);
             } else if batch.first().is_none_or(|first| first.transaction.asker.consistency == consistency)
-                && (batch.is_empty() || keys + next.keys.len() <= limits::BATCH_KEYS_MAX)
+                && (batch.is_empty() || keys + next.keys.len() <= limits::FULL_BATCH_KEYS)
                 && !next.resources().any(|resource| self.busy.contains(&resource) || reserved.contains(&resource))
             {
                 keys += next.keys.len();
@@ -170,6 +171,15 @@ impl Transactions {
         }
         let Self { scheduler, batches, cleanups, .. } = self;
         if !std::mem::take(&mut scheduler.is_due) || scheduler.is_paused || cleanups.has_backlog() {
+            return;
+        }
+        if scheduler.is_empty() {
+            return;
+        }
+        // A batch may end in the iteration in which it has begun, so a pipeline could keep the core with one after the other.
+        core.start_timing();
+        if !core.has_time_for(CommandSource::Transactions) {
+            scheduler.is_due = true;
             return;
         }
         while batches.len() < BATCHES_MAX

@@ -10,7 +10,7 @@ use annulus_engine::Disk;
 
 use super::{Phase, TransactionBatch};
 use crate::commands::call::{CollectionState, Scope};
-use crate::commands::transaction::{LockedKey, Needs, Workspace};
+use crate::commands::transaction::{LockedKey, Needs, Thread, Workspace};
 use crate::node::Node;
 use crate::shard::core::{Core, new_interpreter};
 use crate::shard::execution::Execution;
@@ -45,7 +45,7 @@ impl Pass {
             is_nested: false,
             waiters: 0,
         };
-        self.needs = self.workspace.run(scope, lock);
+        self.needs = self.workspace.run(Thread::Separate, scope, lock);
     }
 }
 
