@@ -295,12 +295,13 @@ impl<D: Disk> Shard<D> {
 
     /// Continues the multi-round commands whose current round has ended.
     fn go_on_with_rounds(&mut self) {
+        self.routing.rounds.begin_steps();
         while let Some((session, number, result)) = self.routing.rounds.next_ended() {
             let Self { core, clients, routing, execution, links, .. } = self;
             core.start_timing();
             let requester = &mut clients.session(session).requester;
             if let Some((to, reply)) = (Dispatch { core, routing, execution, links, requester }).go_on(number, result) {
-                self.reply(to, &reply);
+                self.reply_with(to, reply);
             } else {
                 self.check_blocked_session(session);
             }

@@ -77,9 +77,18 @@ impl Unit {
         self.count - 1
     }
 
+    /// The bytes of its key and its commands.
+    pub(crate) fn bytes(&self) -> usize {
+        self.name.len() + self.commands.bytes()
+    }
+
     /// The unit as a command of the row [`table::unit`].
     pub fn arguments(&self) -> SmallVec<[&[u8]; 16]> {
-        [table::unit().name.as_bytes(), &self.name, &self.watch].into_iter().chain(self.commands.arguments()).collect()
+        let head = [table::unit().name.as_bytes(), &self.name, &self.watch];
+        let mut arguments = SmallVec::with_capacity(head.len() + self.commands.count());
+        arguments.extend(head);
+        arguments.extend((0..self.commands.count()).map(|index| self.commands.get(index)));
+        arguments
     }
 }
 

@@ -17,7 +17,7 @@
 //! * `new_keys` and `trace`: MSETNX and DYN.TRACE. They are rare, so they are jobs, which cost more for each round.
 //!
 //! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
-//! command waits for that, unless the command has only one round.
+//! command waits for that, unless the command has only one round, of one window.
 
 mod atomic;
 mod combine;
@@ -27,6 +27,7 @@ mod trace;
 mod transaction;
 mod units;
 mod watch;
+mod windows;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -61,6 +62,7 @@ use combine::Combine;
 use pop::{BlockedClients, Pop};
 use transaction::Plan;
 use watch::Watch;
+use windows::{WINDOW_UNITS, Windows, needs_windows};
 
 /// A core's commands of several steps.
 #[derive(Default)]
@@ -68,6 +70,8 @@ pub(in crate::shard) struct MultiStepCommands {
     commands: Slab<MultiStepCommand>,
     /// The commands whose step has ended, by their index.
     ended: VecDeque<(u32, StepResult)>,
+    /// The units that were sent since [`MultiStepCommands::begin_steps`].
+    sent_units: usize,
     submissions: Submissions,
     blocked: BlockedClients,
 }
@@ -81,6 +85,8 @@ pub struct MultiStepCommand {
     reply_as: (Protocol, ClientOptions),
     /// It is taken out while the next step is decided.
     kind: Option<Kind>,
+    /// Its current round, if that is too large to send at once.
+    windows: Option<Box<Windows>>,
     /// The coordinator holds back the client's later transactions until it ends.
     resumes_pipeline: bool,
 }
@@ -146,9 +152,19 @@ impl MultiStepCommands {
         self.ended.push_back((number, StepResult::Replies(replies)));
     }
 
-    /// Takes the next step that has ended: the command's session and index, and the step's result.
+    /// Begins an event-loop iteration's steps.
+    #[inline]
+    pub(in crate::shard) fn begin_steps(&mut self) {
+        self.sent_units = 0;
+    }
+
+    /// Takes the next step that has ended: the command's session and index, and the step's result. Once the steps of this
+    /// iteration have sent a window of units, the others wait for the next.
     #[inline]
     pub(in crate::shard) fn next_ended(&mut self) -> Option<(u32, u32, StepResult)> {
+        if self.sent_units >= WINDOW_UNITS {
+            return None;
+        }
         let (number, result) = self.ended.pop_front()?;
         Some((self.commands.get(number).session, number, result))
     }
@@ -218,7 +234,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let reply_as = self.reply_as();
         let requester = &mut *self.requester;
         assert!(requester.alone.is_none(), "a client that is held runs no command");
-        if holds_client {
+        if holds_client || matches!(&first.1, Step::Round(units) if needs_windows(units)) {
             requester.alone = Some(Alone::Runs);
         }
         let number = self.routing.rounds.commands.insert(MultiStepCommand {
@@ -227,6 +243,7 @@ impl<D: Disk> Dispatch<'_, D> {
             is_muted: requester.client.is_muted(),
             reply_as,
             kind: None,
+            windows: None,
             resumes_pipeline: false,
         });
         self.begin_step(number, first)
@@ -235,6 +252,10 @@ impl<D: Disk> Dispatch<'_, D> {
     fn begin_step(&mut self, number: u32, (kind, step): (Kind, Step)) -> Destination {
         self.routing.rounds.commands.get_mut(number).kind = Some(kind);
         match step {
+            Step::Round(units) if needs_windows(&units) => {
+                let windows = Windows::new(units, &self.core.node.memory_budget);
+                self.next_window(number, Box::new(windows));
+            }
             Step::Round(units) => return self.begin_round(number, &units),
             Step::Transaction(transaction) => self.submit(number, transaction),
             Step::Job(name, job) => {
@@ -244,6 +265,19 @@ impl<D: Disk> Dispatch<'_, D> {
             Step::Wait => {}
         }
         Destination::Elsewhere
+    }
+
+    /// Sends the next window of a round. After the last one it ends the round.
+    #[cold]
+    fn next_window(&mut self, number: u32, mut windows: Box<Windows>) {
+        let units = windows.next_window();
+        if units.is_empty() {
+            return self.routing.rounds.end_step(number, windows.into_replies());
+        }
+        self.routing.rounds.commands.get_mut(number).windows = Some(windows);
+        self.begin_round(number, &units);
+        // A window of a few large units takes as long as a full one.
+        self.routing.rounds.sent_units += WINDOW_UNITS;
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) -> Destination {
@@ -256,9 +290,13 @@ impl<D: Disk> Dispatch<'_, D> {
         let to = (ReplyTo::Rounds { number }, reply_as.0);
         let mut gather = Gather::new(GatherKind::Positions, to, (units.len(), true), 0);
         // The round that writes has one unit.
-        if units.len() > 1 && matches!(command.kind, Some(Kind::Combine(_))) {
-            gather.limit_to(self.core.node.memory_budget.command_bytes_max() / Combine::COPIES);
+        let only_reads = units.len() > 1 || command.windows.is_some();
+        if only_reads && matches!(command.kind, Some(Kind::Combine(_))) {
+            let bytes_max = self.core.node.memory_budget.command_bytes_max() / Combine::COPIES;
+            let read_bytes = command.windows.as_ref().map_or(0, |windows| windows.reply_bytes());
+            gather.limit_to(bytes_max.saturating_sub(read_bytes));
         }
+        self.routing.rounds.sent_units += units.len();
         let gather = self.routing.gathers.insert(gather);
         let mut destination = Destination::Here;
         for (part, unit) in (0..).zip(units) {
@@ -276,6 +314,12 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(in crate::shard) fn go_on(&mut self, number: u32, result: StepResult) -> Option<(ReplyTo, Vec<u8>)> {
         if let StepResult::Transaction(ended) = &result {
             self.release_transaction(ended);
+        }
+        if let Some(mut windows) = self.routing.rounds.commands.get_mut(number).windows.take() {
+            let StepResult::Replies(replies) = result else { unreachable!("a window is a round") };
+            windows.add_replies(replies);
+            self.next_window(number, windows);
+            return None;
         }
         let kind = self.routing.rounds.commands.get_mut(number).kind.take().expect("a command has one step at a time");
         let next = match (kind, result) {
