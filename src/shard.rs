@@ -565,6 +565,10 @@ impl<D: Disk> Shard<D> {
         self.commit_open_batches(false);
         self.step_trees();
         self.wake_waiters();
+        if !self.routing.unwatched.is_empty() && self.drain == Drain::No {
+            self.release_watches();
+            self.core.slices.has_yielded = true;
+        }
         self.run_due();
         self.execution.adjust_window(&self.core);
         self.retry_stalled();

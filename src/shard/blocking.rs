@@ -39,6 +39,9 @@ fn watch_at_replica(core: &Core, links: &mut Links, key: &Key<'_>) {
     }
 }
 
+/// The watched keys that one event-loop iteration releases.
+const RELEASED_AT_ONCE: usize = 4096;
+
 impl<D: Disk> Shard<D> {
     /// Runs this core's part of CLIENT UNBLOCK, or handles a signal from a core of this node.
     pub(super) fn run_unblock(&mut self, request: &Request<'_>, to: ReplyTo) {
@@ -82,9 +85,15 @@ impl<D: Disk> Shard<D> {
         observers.update_interest();
     }
 
-    /// Releases the watched keys of the transactions that have ended.
+    /// Releases the watched keys of the transactions that have ended. After a few thousand the rest waits for the next iteration.
     pub(super) fn release_watches(&mut self) {
-        for name in self.core.transactions.take_unwatched() {
+        let unwatched = &mut self.routing.unwatched;
+        unwatched.extend(self.core.transactions.take_unwatched());
+        let names: Vec<_> = unwatched.drain(..unwatched.len().min(RELEASED_AT_ONCE)).collect();
+        if unwatched.is_empty() {
+            unwatched.shrink_to_fit();
+        }
+        for name in names {
             self.routing.signal(&mut self.core, &Signal::about(SignalKind::Release, &name));
         }
     }

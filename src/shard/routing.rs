@@ -90,6 +90,8 @@ pub struct Routing {
     pub(in crate::shard) function_reads: functions::LibraryReads,
     /// The RDB files that clients of this core wait for.
     pub(super) downloads: Vec<rdb_download::Download>,
+    /// The stored names that ended transactions have watched, and whose cores are yet to be told.
+    pub(super) unwatched: VecDeque<Vec<u8>>,
     /// Commands for this core itself, deferred until its clients are no longer borrowed.
     due: VecDeque<Parked>,
     /// A buffer for replies that are written before their destination is known.
@@ -110,6 +112,7 @@ impl Routing {
             operations: Slab::default(),
             function_reads: functions::LibraryReads::default(),
             downloads: Vec::new(),
+            unwatched: VecDeque::new(),
             due: VecDeque::new(),
             scratch: Vec::new(),
             name: Vec::new(),
