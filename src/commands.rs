@@ -23,6 +23,7 @@ pub(crate) mod growth;
 pub mod owned_args;
 pub(crate) mod paged;
 pub(crate) mod read_object;
+pub(crate) mod request_memory;
 pub mod server;
 pub mod session;
 pub(crate) mod steps;

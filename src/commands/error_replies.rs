@@ -81,6 +81,11 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         remedy: "subscribe to fewer channels, or raise `memory-limit`",
     },
     ErrorReply {
+        begins: "OOM the command needs",
+        why: "the request has so many arguments, keys or bytes that it can never fit into `memory-limit`",
+        remedy: "send fewer arguments at once, or raise `memory-limit`",
+    },
+    ErrorReply {
         begins: "OOM too many large commands",
         why: "the request exceeds the memory for input, or other clients have held that for 5 s",
         remedy: "send it again later, or raise `memory-limit`",

@@ -12,6 +12,7 @@ pub(crate) mod memory_budget;
 pub(crate) mod monitors;
 pub(crate) mod page_budget;
 pub(crate) mod rdb_download;
+pub(crate) mod request_budget;
 pub(crate) mod running_scripts;
 pub mod scripts;
 pub(crate) mod snapshot_cut;

@@ -63,7 +63,7 @@ impl<D: Disk> Shard<D> {
                 }
                 Ran::Due => self.run_due(),
                 Ran::Blocked(Blocked::Memory) => {
-                    self.clients.await_gathers(index);
+                    self.clients.await_admission(index);
                     break (0, Blocked::Memory);
                 }
                 Ran::Blocked(why) => break (0, why),
@@ -83,7 +83,7 @@ impl<D: Disk> Shard<D> {
     /// Runs the buffered input of sessions that are no longer blocked.
     pub(super) fn resume_sessions(&mut self) {
         self.clients.long_requests.set_backlog(&self.core, self.execution.trees.checkpoint_bytes());
-        if !self.clients.long_requests.is_idle() {
+        if self.clients.long_requests.len() > 0 {
             self.clients.retry_long_requests(&self.core);
         }
         for index in self.clients.take_unblocked() {

@@ -41,6 +41,8 @@ use sessions::Sessions;
 
 /// Receiving pauses when a blocked client has more unparsed bytes than this.
 const BLOCKED_INPUT_BYTES: usize = 64 << 10;
+/// The input buffers may grow by so much between two counts of the core's memory.
+const UNCOUNTED_INPUT_BYTES_MAX: usize = 4 << 20;
 
 /// A core's sessions, and the lists of those that wait or have output.
 #[derive(Default)]
@@ -67,6 +69,8 @@ pub struct Clients {
     buffers: Vec<Vec<u8>>,
     /// Memory of all sessions' unfinished requests.
     input_bytes: usize,
+    /// The same when the core last counted its memory.
+    counted_input_bytes: usize,
     pub(super) long_requests: long_requests::LongRequests,
     /// Bytes of the replies that wait only for their clients.
     pub(super) unread_bytes: usize,
@@ -142,6 +146,16 @@ impl Clients {
     /// Memory of incomplete requests and unread replies.
     pub fn buffer_bytes(&self) -> usize {
         self.input_bytes + self.unread_bytes + self.output_bytes + self.held_pushes.bytes()
+    }
+
+    /// Whether the input buffers have grown much since the core last counted its memory.
+    #[inline]
+    pub(super) fn has_uncounted_input(&self) -> bool {
+        self.input_bytes > self.counted_input_bytes + UNCOUNTED_INPUT_BYTES_MAX
+    }
+
+    pub(super) fn note_input_counted(&mut self) {
+        self.counted_input_bytes = self.input_bytes;
     }
 
     /// Lets clients wait after fewer unread replies while memory is short.
@@ -233,6 +247,10 @@ impl Clients {
         self.count_input(index);
         let session = self.sessions.get_mut(index);
         session.needed_bytes = needed;
+        // For any other reason the session may wait indefinitely, and the requests of other clients would wait with it.
+        if session.requester.reservation.is_some() && !matches!(blocked, Blocked::Memory | Blocked::Busy) {
+            session.requester.reservation = None;
+        }
         session.end_timing(core, blocked);
         // A paused or shed session that stops inside a command has not caught up: its socket holds more.
         let is_behind = !session.input.is_empty() && (session.paused || session.requester.allowance == Allowance::Shed);
@@ -575,7 +593,8 @@ impl Clients {
             let may_idle = timeout_ms == 0
                 || client.subscriptions.is_some()
                 || client.is_monitor
-                || session.blocked == Blocked::Paused;
+                || session.blocked == Blocked::Paused
+                || session.requester.reservation.is_some();
             if !may_idle && session.is_drained() && now.saturating_sub(client.last_ms) > timeout_ms {
                 idle.push(index);
             } else if cut_off_ms.is_some_and(|since_ms| client.connected_ms < since_ms)

@@ -7,11 +7,12 @@ use super::core::reservations::REPLY_COPIES;
 use crate::node::telemetry::metrics::Metric;
 
 impl<D: Disk> Shard<D> {
-    /// Runs at each tick.
+    /// Runs at each tick, and when long requests arrive faster than that.
     pub(super) fn count_memory(&mut self) {
         let Self { core, clients, routing, execution, event_ids, .. } = self;
         event_ids.age(core.now_us());
         let cores = usize::from(core.map.cores());
+        clients.note_input_counted();
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
         let connection_bytes = core.transactions.taken_bytes() + core.node.audience.bytes() / cores;
         let script_bytes = core.scripts.memory_bytes(core.map.cores());
@@ -47,7 +48,8 @@ impl<D: Disk> Shard<D> {
         let waiters = execution.memory_waiters.len() + clients.long_requests.len() + waiting_reads;
         core.counts.set(Metric::MemoryWaiters, waiters as u64);
         if core.number == 0 {
-            core.counts.set(Metric::ReservedMemoryBytes, budget.reserved_bytes() as u64);
+            let reserved_bytes = budget.reserved_bytes() + budget.requests.reserved_bytes();
+            core.counts.set(Metric::ReservedMemoryBytes, reserved_bytes as u64);
         }
     }
 
@@ -55,6 +57,9 @@ impl<D: Disk> Shard<D> {
     /// travel with them.
     #[inline]
     pub(super) fn release_memory(&mut self) {
+        if self.clients.has_uncounted_input() {
+            self.count_memory();
+        }
         let reservations = &mut self.core.reservations;
         reservations.end_burst();
         // Small replies cause no write to the shared counter.

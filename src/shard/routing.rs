@@ -27,6 +27,7 @@ pub mod gather;
 mod interception;
 mod key_query;
 mod labels;
+pub(in crate::shard) mod large_requests;
 mod listing;
 mod loading;
 mod many_keys;

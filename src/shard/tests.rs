@@ -24,6 +24,7 @@ mod jobs;
 mod keyspaces;
 mod large;
 mod large_collections;
+mod large_requests;
 mod medium_collections;
 mod messages;
 mod moved;

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::request_budget::RequestBudget;
 use crate::config::Config;
 
 /// A full node still has this share of `memory-limit` as working memory, and at least these bytes.
@@ -134,8 +135,8 @@ pub(crate) struct MemoryBudget {
     pub(crate) gathered: Sum,
     /// The replies that wait only for their clients.
     pub(crate) unread: Sum,
-    /// The elements of earlier requests that are still on their way into pages. Long requests wait for them.
-    pub(crate) backlog: Sum,
+    /// The large requests in flight. They lower the capacity, as stored data does.
+    pub(crate) requests: Arc<RequestBudget>,
     reserved: Sum,
     /// The number of reservations that are not small.
     large: Sum,
@@ -176,7 +177,7 @@ impl MemoryBudget {
             stored: Sum::default(),
             gathered: Sum::default(),
             unread: Sum::default(),
-            backlog: Sum::default(),
+            requests: RequestBudget::new(limit_bytes),
             reserved: Sum::default(),
             large: Sum::default(),
             excess_bytes: AtomicUsize::new(0),
@@ -193,7 +194,8 @@ impl MemoryBudget {
 
     /// Half of the free memory. The other half keeps room for writes.
     pub(crate) fn capacity(&self) -> usize {
-        (self.limit_bytes.load(Relaxed).saturating_sub(self.stored.total()) / 2).max(self.floor_bytes.load(Relaxed))
+        let taken_bytes = self.stored.total() + self.requests.reserved_bytes();
+        (self.limit_bytes.load(Relaxed).saturating_sub(taken_bytes) / 2).max(self.floor_bytes.load(Relaxed))
     }
 
     /// A command that needs more can never fit, and is refused.
@@ -208,7 +210,7 @@ impl MemoryBudget {
     /// All memory that the node has counted or reserved.
     #[cfg(feature = "testing")]
     pub(crate) fn accounted_bytes(&self) -> usize {
-        self.stored.total() + self.unread.total() + self.reserved.total()
+        self.stored.total() + self.requests.reserved_bytes() + self.unread.total() + self.reserved.total()
     }
 
     pub(crate) fn has_waiters(&self) -> bool {

@@ -25,6 +25,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{Reply, ReplyTo};
 use crate::shard::routing::dispatch::{Dispatch, Known};
+use crate::shard::routing::large_requests::is_large;
 
 /// Maximum number of commands that are parsed ahead.
 const COMMANDS_MAX: usize = 16;
@@ -97,6 +98,7 @@ impl<'a> Lookahead<'a> {
                     Ok(Parsed::Command { consumed }) => {
                         let Some(args) = parser.arguments_in(rest) else { return Then::Inline { consumed } };
                         self.args.truncate(first);
+                        self.args.reserve_exact(args.size_hint().0);
                         self.args.extend(args);
                         consumed
                     }
@@ -209,7 +211,8 @@ pub fn run<D: Disk>(
 fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
     let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
     *left -= 1;
-    let blocked = dispatch.run_in_order(args, known);
+    let blocked =
+        if is_large(args, &known) { dispatch.run_large(args, known) } else { dispatch.run_in_order(args, known) };
     if !dispatch.core.has_time_for_input() {
         dispatch.requester.allowance = Allowance::Commands(0);
     }

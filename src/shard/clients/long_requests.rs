@@ -1,5 +1,5 @@
-//! The memory of long requests, from their first byte to their reply. A request without room stays in its socket. This
-//! quota is apart from the working memory, because a request holds it while its command waits for that.
+//! The sessions whose next request waits for memory. An incomplete request without room in the input buffers stays in its
+//! socket. A complete one stays in its buffer until it is admitted: see `routing::large_requests`.
 //!
 //! Invariant: one session at a time may exceed the quota, so incomplete requests never only wait for each other.
 
@@ -11,24 +11,17 @@ use crate::shard::core::Core;
 /// Requests are refused instead once no long request has ended or grown by a MiB for this long.
 const STUCK_NS: u64 = 5_000_000_000;
 const RETRY_NS: u64 = 2_000_000;
-
-#[derive(Debug, Clone, Copy)]
-struct Unanswered {
-    session: u32,
-    /// The reply slot behind the request.
-    barrier: u32,
-    bytes: usize,
-}
+/// A core's share of the backlog is rounded down to a multiple of this, so small checkpoints do not write to the shared sum.
+const BACKLOG_STEP_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct LongRequests {
+    /// The sessions whose incomplete request waits for room.
     waiting: Vec<u32>,
-    /// The sessions whose long MGET waits for earlier ones. They are tried again together with the others.
-    readers: Vec<u32>,
+    /// The sessions whose complete request waits for its reservation, or as a long MGET for earlier ones.
+    unadmitted: Vec<u32>,
     /// The session that may exceed the quota.
     privileged: Option<u32>,
-    unanswered: Vec<Unanswered>,
-    unanswered_bytes: usize,
     /// The node's backlog of checkpoints, and this core's share of it. A request may be for any core.
     backlog_bytes: usize,
     backlog_share: usize,
@@ -42,7 +35,7 @@ pub(in crate::shard) struct LongRequests {
 impl LongRequests {
     /// The number of waiting sessions.
     pub(in crate::shard) fn len(&self) -> usize {
-        self.waiting.len() + self.readers.len()
+        self.waiting.len() + self.unadmitted.len()
     }
 
     /// Whether a session waits for room for its request.
@@ -52,16 +45,13 @@ impl LongRequests {
     }
 
     #[inline]
-    pub(in crate::shard) fn is_idle(&self) -> bool {
-        self.len() == 0 && self.unanswered.is_empty()
-    }
-
-    #[inline]
     pub(in crate::shard) fn set_backlog(&mut self, core: &Core, own_bytes: usize) {
-        let backlog = &core.node.memory_budget.backlog;
-        // Small checkpoints cause no write to the shared counter.
-        backlog.update(&mut self.backlog_share, own_bytes >> 22 << 22);
-        let bytes = backlog.total();
+        let budget = &core.node.memory_budget.requests;
+        let share = own_bytes - own_bytes % BACKLOG_STEP_BYTES;
+        if share != self.backlog_share {
+            budget.replace_backlog(std::mem::replace(&mut self.backlog_share, share), share);
+        }
+        let bytes = budget.backlog_bytes();
         if std::mem::replace(&mut self.backlog_bytes, bytes) >= bytes + limits::LONG_REQUEST_BYTES {
             self.note_progress(core);
         }
@@ -82,11 +72,8 @@ impl LongRequests {
 
     pub(super) fn forget(&mut self, index: u32) {
         self.waiting.retain(|other| *other != index);
-        self.readers.retain(|other| *other != index);
+        self.unadmitted.retain(|other| *other != index);
         self.privileged.take_if(|other| *other == index);
-        for request in self.unanswered.extract_if(.., |request| request.session == index) {
-            self.unanswered_bytes -= request.bytes;
-        }
     }
 }
 
@@ -109,13 +96,19 @@ impl Clients {
         if input.len() + needed > bytes_max {
             return false;
         }
-        // A request is copied several times on its way to the disk.
+        // Most of the room is kept for the one session that may exceed the quota.
         let quota = if requests.privileged.is_some() && requests.is_stuck(core) { bytes_max } else { bytes_max / 4 };
-        let held_bytes = requests.unanswered_bytes + if requests.is_stuck(core) { 0 } else { requests.backlog_bytes };
-        if requests.waiting.is_empty() && self.input_bytes + held_bytes + needed <= quota {
+        let budget = &core.node.memory_budget.requests;
+        let backlog_bytes = if requests.is_stuck(core) { 0 } else { requests.backlog_bytes };
+        let is_overdrawn = budget.reserved_bytes() + backlog_bytes > budget.capacity_bytes();
+        if budget.reserved_bytes() > budget.capacity_bytes() || !requests.unadmitted.is_empty() {
+            // This memory comes free without the help of any client.
+            requests.progress_ns = core.now.steady_ns;
+        }
+        if requests.waiting.is_empty() && self.input_bytes + needed <= quota {
             return true;
         }
-        if requests.waiting.is_empty() && requests.privileged.is_none() && held_bytes <= quota {
+        if requests.waiting.is_empty() && requests.privileged.is_none() && !is_overdrawn {
             requests.privileged = Some(index);
             requests.note_progress(core);
         }
@@ -135,44 +128,37 @@ impl Clients {
         waits
     }
 
-    pub(in crate::shard) fn await_gathers(&mut self, index: u32) {
+    /// Queues a session whose complete request has to wait.
+    pub(in crate::shard) fn await_admission(&mut self, index: u32) {
         if self.sessions.get_mut(index).blocked != Blocked::Memory {
-            self.long_requests.readers.push(index);
+            self.long_requests.unadmitted.push(index);
         }
     }
 
     /// Notes that a session has run so many bytes of its buffered input.
     pub(in crate::shard) fn on_input_run(&mut self, core: &Core, index: u32, bytes: usize) {
         let requests = &mut self.long_requests;
-        let requester = &self.sessions.get_mut(index).requester;
-        let is_long = bytes >= limits::LONG_REQUEST_BYTES;
-        if requests.privileged.take_if(|other| *other == index).is_some() || is_long {
+        if requests.privileged.take_if(|other| *other == index).is_some() || bytes >= limits::LONG_REQUEST_BYTES {
             requests.note_progress(core);
-        }
-        if is_long && requester.replies.outstanding() > 0 {
-            requests.unanswered.push(Unanswered { session: index, barrier: requester.replies.next_slot(), bytes });
-            requests.unanswered_bytes += bytes;
         }
     }
 
-    /// Frees the memory of the answered requests, and lets the waiting sessions try again.
+    /// Resumes the sessions whose request was admitted. The others that wait try again from time to time.
     pub(in crate::shard) fn retry_long_requests(&mut self, core: &Core) {
         let Self { long_requests: requests, sessions, ready, .. } = self;
-        let is_answered = |request: &mut Unanswered| {
-            let requester = &sessions.get_mut(request.session).requester;
-            // A blocking pop may have followed the request.
-            !requester.replies.awaits_before(request.barrier) || requester.client.is_blocked
+        core.node.memory_budget.requests.admit_waiters(core.now_us());
+        let is_due = core.now.steady_ns >= requests.retry_ns;
+        let mut resumed = Vec::new();
+        if is_due {
+            requests.retry_ns = core.now.steady_ns + RETRY_NS;
+            resumed.append(&mut requests.waiting);
+        }
+        let may_run = |index: &mut u32| match &sessions.get_mut(*index).requester.reservation {
+            Some(reservation) => reservation.is_admitted(),
+            None => is_due,
         };
-        let freed: usize = requests.unanswered.extract_if(.., is_answered).map(|request| request.bytes).sum();
-        if freed > 0 {
-            requests.unanswered_bytes -= freed;
-            requests.note_progress(core);
-        }
-        if core.now.steady_ns < requests.retry_ns {
-            return;
-        }
-        requests.retry_ns = core.now.steady_ns + RETRY_NS;
-        for index in requests.waiting.drain(..).chain(requests.readers.drain(..)) {
+        resumed.extend(requests.unadmitted.extract_if(.., may_run));
+        for index in resumed {
             let session = sessions.get_mut(index);
             if session.blocked == Blocked::Memory {
                 session.blocked = Blocked::No;

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use crate::limits;
+use crate::node::shared::request_budget::RequestReservation;
 use crate::node::telemetry::slow_requests::RequestLabel;
 use crate::shard::core::timing::{Completed, UNTIMED};
 use crate::shard::execution::request::Reply;
@@ -94,6 +95,8 @@ pub struct Replies {
     outstanding: usize,
     /// The weight of their requests. Light ones do not count, because their number limits them.
     weight: usize,
+    /// The memory of the large ones, each with its slot.
+    reservations: Vec<(u32, RequestReservation)>,
     /// Bytes of filled slots, with gaps where replies have left.
     held: Vec<u8>,
     /// Bytes of filled slots.
@@ -149,6 +152,21 @@ impl Replies {
         {
             *weight = u16::try_from(new).unwrap_or(u16::MAX);
             self.weight += usize::from(*weight);
+        }
+    }
+
+    /// Keeps the memory of a request until its reply comes, if it has taken this slot and that reply is outstanding.
+    pub(crate) fn hold_until_filled(&mut self, slot: u32, reservation: RequestReservation) {
+        if let Some(Slot::Missing { .. }) = self.slots.get(slot.wrapping_sub(self.first_slot) as usize) {
+            self.reservations.push((slot, reservation));
+        }
+    }
+
+    /// Frees the memory of the request with this slot, if it has any.
+    #[inline]
+    pub(crate) fn release_memory(&mut self, slot: u32) {
+        if !self.reservations.is_empty() {
+            self.reservations.retain(|(other, _)| *other != slot);
         }
     }
 
@@ -282,6 +300,7 @@ impl Replies {
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
         self.weight -= usize::from(weight);
+        self.release_memory(slot);
         self.last_bytes = bytes;
         self.completed.add(arrived_ns, 1);
         if let Some(label) = label {

@@ -14,6 +14,7 @@ use super::pending_acks::{PendingAck, PendingAcks};
 use super::replies::{Replies, ReplyKind};
 use crate::commands::client_state::{Buffers, ClientState, Listed};
 use crate::limits;
+use crate::node::shared::request_budget::RequestReservation;
 use crate::shard::core::timing::Arrivals;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{Reply, ReplyTo};
@@ -22,6 +23,8 @@ use crate::shard::execution::request::{Reply, ReplyTo};
 const SEND_GRACE_NS: u64 = 3_000_000_000;
 const SEND_NS_PER_BYTE: u64 = 500;
 const SEND_NS_MAX: u64 = 10_000_000_000;
+/// The buffer of shorter requests is used again for the next ones of a pipeline.
+const RELEASED_INPUT_BYTES: usize = 4 << 20;
 
 /// Why a session cannot run its next command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +116,8 @@ pub struct Requester {
     /// Its runs of scripts whose footprint was unknown.
     pub(crate) first_script_runs: u8,
     pub(crate) function_read: Option<LibraryRead>,
+    /// The memory of its next request, if that is a large one which waits for its admission or for the core.
+    pub(crate) reservation: Option<RequestReservation>,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,
     /// The unread bytes above which its next command waits.
@@ -256,6 +261,7 @@ impl Session {
                 coordinator: 0,
                 first_script_runs: 0,
                 function_read: None,
+                reservation: None,
                 allowance: Allowance::UNLIMITED,
                 unread_bytes_max: limits::SESSION_OUTPUT_PAUSE_BYTES,
                 closing: false,
@@ -340,12 +346,17 @@ impl Session {
             }
         } else if consumed > 0 {
             self.input.drain(..consumed);
+            // The commands behind a long request must not keep its memory.
+            if consumed >= RELEASED_INPUT_BYTES {
+                self.input.shrink_to_fit();
+            }
         }
     }
 
     /// Drops the remaining input, and closes the session once its replies are sent.
     pub fn close_after_replies(&mut self) {
         self.requester.closing = true;
+        self.requester.reservation = None;
         self.input = Vec::new();
     }
 

@@ -50,10 +50,6 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 impl ManyKeys {
-    fn memory_bytes(&self) -> usize {
-        self.args.bytes() + self.args.count() * size_of::<usize>()
-    }
-
     /// MGET.
     async fn read_values(self, io: Io) -> JobResult {
         let budget = Arc::clone(&io.view().node.memory_budget);
@@ -62,7 +58,7 @@ impl ManyKeys {
         let mut values = Vec::new();
         writer::array_header(&mut values, positions.len());
         while positions.len() > 0 {
-            memory.set(self.memory_bytes() + REPLY_COPIES * values.len());
+            memory.set(REPLY_COPIES * values.len());
             let room_bytes = (budget.command_bytes_max() / REPLY_COPIES).saturating_sub(values.len());
             for reply in io.read_all(self.next_window(&io, &mut positions), room_bytes).await {
                 if reply.starts_with(b"-WRONGTYPE ") {
@@ -78,8 +74,6 @@ impl ManyKeys {
 
     /// The other commands, whose reply is as short as that of one key.
     async fn sum_up(self, io: Io) -> JobResult {
-        let mut memory = StoredBytes::new(&io.view().node.memory_budget);
-        memory.set(self.memory_bytes());
         let mut positions = self.row.key_positions(self.args.count());
         let mut window_replies = Vec::new();
         while positions.len() > 0 {

@@ -17,6 +17,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Refuses the client's next command, or runs it if it is exempt. A refusal waits for no earlier command, and does
     /// not count as a write for WAIT.
     pub(crate) fn shed(&mut self, args: Args<'_>) -> Blocked {
+        // The command may have been admitted as a large request while it waited. No later one may inherit that.
+        self.requester.reservation = None;
         let row = table::resolve(args[0], args.get(1).copied()).ok();
         let Some(row) = row.filter(|row| self.is_sheddable(row)) else {
             return self.run_in_order(args, Known { row, ..Known::default() });

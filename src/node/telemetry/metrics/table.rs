@@ -264,9 +264,9 @@ metrics! {
     Gauge MembersBlockingGc "members_blocking_gc" "Silent members, removed ones too, for which tombstone GC waits, on core 0";
     Counter KeyspaceEvents "keyspace_events" "Keyspace events that were published";
     Counter KeyspaceEventsDropped "keyspace_events_dropped" "Keyspace events that were not published, because too many waited, a key was too long or an expiry could not be confirmed";
-    Gauge ReservedMemoryBytes "reserved_memory_bytes" "Working memory that running commands have reserved, on core 0";
+    Gauge ReservedMemoryBytes "reserved_memory_bytes" "Memory that large requests and running commands have reserved, on core 0";
     Gauge MemoryWaiters "memory_waiters" "Commands and long requests that wait for memory";
-    Counter MemoryWaits "memory_waits" "Times that a command waited for working memory";
+    Counter MemoryWaits "memory_waits" "Times that a command waited for memory";
     Gauge LongRedoLogs "long_redo_logs" "Large collections with a long redo log, of which this node is the first replica";
     Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
 }

@@ -412,6 +412,8 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Decides the next step of a pop, after an attempt or a wait.
     pub(super) fn continue_pop(&mut self, number: u32, mut pop: Box<Pop>, result: StepResult) -> Next {
+        // It may try many keys, and then wait for ever. Its share of the memory for blocked clients covers it meanwhile.
+        self.requester.replies.release_memory(self.routing.rounds.commands.get(number).slot);
         let follows_unit = matches!(&result, StepResult::Replies(replies) if !replies.is_empty());
         let decision = match (std::mem::replace(&mut pop.phase, Phase::Ready), result) {
             (Phase::Trying(attempt), result) => self.continue_attempt(&mut pop, attempt, result),

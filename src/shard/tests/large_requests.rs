@@ -1,0 +1,161 @@
+//! Large requests reserve their memory before they run, and none holds the core for all its work.
+
+use super::*;
+use crate::node::shared::request_budget::RequestReservation;
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::routing::dispatch::Dispatch;
+
+/// Stands for large requests that are in flight elsewhere.
+fn take_whole_budget(cluster: &Cluster) -> [RequestReservation; 2] {
+    let budget = &cluster.node.memory_budget.requests;
+    let halves = [0; 2].map(|_| budget.enqueue(budget.capacity_bytes() / 2, 0));
+    assert!(halves.iter().all(RequestReservation::is_admitted));
+    halves
+}
+
+fn reserved_bytes(cluster: &Cluster) -> usize {
+    cluster.node.memory_budget.requests.reserved_bytes()
+}
+
+fn names(count: usize) -> String {
+    (0..count).map(|number| format!(" k{number}")).collect()
+}
+
+fn large_push(key: &str) -> String {
+    format!("RPUSH {key}{}", " x".repeat(2000))
+}
+
+fn long_commands(cluster: &Cluster) -> u64 {
+    cluster.cores.iter().map(|core| core.shard.core.counts.get(Metric::LongCommands)).sum()
+}
+
+#[test]
+fn a_large_request_waits_for_memory_and_keeps_its_place() {
+    let mut cluster = Cluster::new(2, 1 << 20);
+    let [first, second, small] = [0, 1, 0].map(|core| cluster.connect(core));
+    let others = take_whole_budget(&cluster);
+    assert_eq!(cluster.ask(first, &format!("RPUSH a 1; {}; RPOP a", large_push("a"))), [":1|"]);
+    assert!(cluster.ask(second, &large_push("b")).is_empty());
+    cluster.expect(small, "LLEN a; LLEN b", &[":1|", ":0|"]);
+    drop(others);
+    cluster.settle();
+    assert_eq!(cluster.replies(first), [":2001|", "$1|x|"]);
+    assert_eq!(cluster.replies(second), [":2000|"]);
+    assert_eq!(reserved_bytes(&cluster), 0);
+}
+
+#[test]
+fn a_reservation_lasts_until_the_reply() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.completions_max = 0;
+    cluster.say(client, &large_push("a"));
+    cluster.turns(0, 5);
+    assert!(reserved_bytes(&cluster) > 2000 * 100, "the write is not durable yet");
+    cluster.completions_max = usize::MAX;
+    cluster.settle();
+    assert_eq!(cluster.replies(client), [":2000|"]);
+    assert_eq!(reserved_bytes(&cluster), 0);
+}
+
+#[test]
+fn a_request_that_waits_for_other_clients_holds_no_reservation() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let [blocked, paused, killed, operator] = [0; 4].map(|core| cluster.connect(core));
+    assert!(cluster.ask(blocked, &format!("BLPOP{} 0", names(1100))).is_empty());
+    let others = take_whole_budget(&cluster);
+    let id = cluster.ask(killed, "CLIENT ID").remove(0);
+    assert!(cluster.ask(killed, &large_push("never")).is_empty());
+    assert!(cluster.ask(paused, &large_push("k7")).is_empty());
+    let id = id.trim_matches([':', '|']);
+    cluster.expect(operator, &format!("CLIENT KILL ID {id}; CLIENT PAUSE 100000 WRITE"), &[":1|", "+OK|"]);
+    drop(others);
+    cluster.settle();
+    assert_eq!(reserved_bytes(&cluster), 0);
+    cluster.expect(operator, "CLIENT UNPAUSE; EXISTS never", &["+OK|", ":0|"]);
+    assert_eq!(cluster.replies(paused), [":2000|"]);
+    assert_eq!(cluster.replies(blocked), ["*2|$2|k7|$1|x|"]);
+}
+
+#[test]
+fn a_client_that_waits_for_its_admission_is_not_idle() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.expect(client, "CONFIG SET timeout 1", &["+OK|"]);
+    let others = take_whole_budget(&cluster);
+    cluster.say(client, &large_push("a"));
+    cluster.turns(0, 3500);
+    drop(others);
+    cluster.settle();
+    assert_eq!(cluster.replies(client), [":2000|"]);
+}
+
+#[test]
+fn a_shed_request_gives_its_reservation_back() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    cluster.connect(0);
+    let reservation = cluster.node.memory_budget.requests.enqueue(1 << 20, 0);
+    let Shard { core, clients, routing, execution, links, .. } = &mut cluster.cores[0].shard;
+    let requester = &mut clients.session(0).requester;
+    requester.reservation = Some(reservation);
+    Dispatch { core, routing, execution, links, requester }.shed(&[b"RPUSH", b"a", b"x"]);
+    assert_eq!(reserved_bytes(&cluster), 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_request_that_can_never_fit_is_refused_like_any_other() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    let keys = " k".repeat(cluster.node.memory_budget.command_bytes_max() >> 10);
+    let replies =
+        cluster.ask(client, &format!("MULTI; SET a 1; SUNION{keys}; EXEC; WATCH{keys}; MULTI; SET a 1; EXEC"));
+    let words: Vec<_> = replies.iter().map(|reply| reply.split([' ', '|']).next().unwrap()).collect();
+    assert_eq!(words, ["+OK", "+QUEUED", "-OOM", "-EXECABORT", "-OOM", "+OK", "+QUEUED", "*-1"]);
+    assert!(replies[2].starts_with("-OOM the command needs about"), "{}", replies[2]);
+    cluster.expect(client, "EXISTS a", &[":0|"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_round_of_several_windows_has_all_its_replies_and_keeps_its_place() {
+    const KEYS: usize = 5000;
+    let keys = names(KEYS);
+    let last = format!("k{}", KEYS - 1);
+    for cores in [1, 2] {
+        let mut cluster = Cluster::new(cores, 1 << 20);
+        let [client, other] = [0; 2].map(|core| cluster.connect(core));
+        cluster.ask(client, "CONFIG SET transactions per-key");
+        let additions: String = (0..KEYS).map(|number| format!("SADD k{number} {number} all;")).collect();
+        let replies = cluster.ask(client, &format!("MULTI; {additions} EXEC; SCARD {last}"));
+        assert_eq!(replies[KEYS + 1..], [format!("*{KEYS}|{}", ":2|".repeat(KEYS)), ":2|".into()]);
+        cluster.expect(client, &format!("SUNIONSTORE union{keys}; SINTER{keys}"), &[":5001|", "*1|$3|all|"]);
+
+        cluster.expect(client, &format!("WATCH{keys}; MULTI; SET a 1; EXEC"), &["+OK|", "+OK|", "+QUEUED|", "*1|+OK|"]);
+        cluster.expect(client, &format!("WATCH{keys}"), &["+OK|"]);
+        cluster.expect(other, &format!("SADD {last} more"), &[":1|"]);
+        cluster.expect(client, "MULTI; SET a 2; EXEC; GET a", &["+OK|", "+QUEUED|", "*-1|", "$1|1|"]);
+        assert!(cluster.cores.iter().all(|core| core.shard.execution.observers.watches.is_empty()));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_transaction_that_reads_much_leaves_the_core_and_takes_effect_once() {
+    const MEMBERS: usize = 20_000;
+    let mut cluster = Cluster::new(1, 16 << 20);
+    let client = cluster.connect(0);
+    for first in (0..MEMBERS).step_by(1000) {
+        let members: String = (first..first + 1000).map(|number| format!(" {number}")).collect();
+        cluster.ask(client, &format!("SADD a{members}; SADD b{members}; RPUSH list{members}"));
+    }
+    assert_eq!(long_commands(&cluster), 0);
+    cluster.expect(client, "SINTERCARD 2 a b", &[&format!(":{MEMBERS}|")]);
+    let after_intersection = long_commands(&cluster);
+    assert!(after_intersection > 0);
+
+    let replies = cluster.ask(client, "MULTI; INCR n; RPUSH list last; LRANGE list 0 -1; EXEC; GET n; LLEN list");
+    assert!(replies[4].starts_with("*3|:1|:20001|*20001|$1|0|") && replies[4].ends_with("$4|last|"));
+    assert_eq!(replies[5..], ["$1|1|", ":20001|"]);
+    assert!(long_commands(&cluster) > after_intersection);
+}
