@@ -409,7 +409,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Replaces a tree that has lost its last element by an empty packed collection. The sweeper frees its pages.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn close_empty_tree(&mut self) {
         if let Change::Set { value: value @ NewValue::Tree(_), .. } = &mut self.change
             && let Some(open) = self.source.tree().filter(|open| open.tree.is_empty())

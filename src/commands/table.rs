@@ -380,8 +380,9 @@ impl Row {
     /// Whether this number of arguments, including the name, fits the arity.
     #[inline]
     pub fn check_arity(&self, arguments: usize) -> bool {
-        let least = usize::from(self.arity.unsigned_abs());
-        if self.arity < 0 { arguments >= least } else { arguments == least }
+        let arity = isize::from(self.arity);
+        let arguments = arguments.cast_signed();
+        arguments == arity || arity < 0 && arguments >= -arity
     }
 
     /// Whether all of these bits of [`flag`] are set.

@@ -92,7 +92,7 @@ impl Change {
     }
 
     /// The collection that it writes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn collection(&self) -> Option<Collection<'_>> {
         match self {
             Self::Set { value: NewValue::Collection(packed), .. } => value::collection_of(packed),

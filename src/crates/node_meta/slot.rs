@@ -27,7 +27,7 @@ fn crc16(bytes: &[u8]) -> u16 {
 
 /// The bytes that determine a key's slot: those between the first `{` and the next `}`, or the whole key if there are
 /// none.
-#[inline]
+#[inline(always)]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = first_brace(key) else {
         return key;
@@ -39,17 +39,18 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// `memchr` reads a key of under 16 bytes one byte at a time. Two words that may overlap cover most such keys at once.
-#[inline]
+/// The position of the first `{`. For a short key, a call of `memchr` takes several times as long as two words do.
+#[inline(always)]
 fn first_brace(key: &[u8]) -> Option<usize> {
-    let has_brace = |word: &[u8; 8]| word.iter().fold(false, |found, byte| found | (*byte == b'{'));
-    if key.len() <= 16
-        && let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk())
-        && !(has_brace(first) | has_brace(last))
-    {
-        return None;
-    }
-    memchr::memchr(b'{', key)
+    if lacks_brace::<8>(key) || lacks_brace::<16>(key) { None } else { memchr::memchr(b'{', key) }
+}
+
+/// Whether two words of this length, which may overlap, cover the key and have no `{`.
+#[inline(always)]
+fn lacks_brace<const BYTES: usize>(key: &[u8]) -> bool {
+    let (Some(first), Some(last)) = (key.first_chunk::<BYTES>(), key.last_chunk::<BYTES>()) else { return false };
+    let has_brace = |word: &[u8; BYTES]| word.iter().fold(false, |found, byte| found | (*byte == b'{'));
+    key.len() <= 2 * BYTES && !(has_brace(first) | has_brace(last))
 }
 
 /// The partition of a slot, given the partition count.

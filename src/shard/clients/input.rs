@@ -211,8 +211,11 @@ pub fn run<D: Disk>(
 fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
     let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
     *left -= 1;
-    let blocked =
-        if is_large(args, &known) { dispatch.run_large(args, known) } else { dispatch.run_in_order(args, known) };
+    let blocked = if is_large(args, known.raw) {
+        dispatch.run_large(args, known.raw)
+    } else {
+        dispatch.run_in_order(args, known)
+    };
     if !dispatch.core.has_time_for_input() {
         dispatch.requester.allowance = Allowance::Commands(0);
     }

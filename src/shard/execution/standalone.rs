@@ -233,7 +233,11 @@ impl<D: Disk> Execution<D> {
                 core.count_call(request.row, request.args, &out[reply_start..]);
                 return Ok(Reply::Later);
             }
-            ran.and_then(|()| batch.commit(core, request.args))
+            // The closure of `and_then` would not be inlined.
+            match ran {
+                Ok(()) => batch.commit(core, request.args),
+                Err(missing) => Err(missing),
+            }
         };
         let after = match committed {
             Ok(Committed::After(after)) => {

@@ -22,8 +22,8 @@ const SMALL_BYTES_MAX: usize = 128 << 10;
 const OPTION_BYTES_MAX: usize = 1 << 20;
 
 #[inline(always)]
-pub(in crate::shard) fn is_large(args: Args<'_>, known: &Known<'_>) -> bool {
-    args.len() > SMALL_ARGUMENTS_MAX || known.raw.is_some_and(|raw| raw.len() > SMALL_BYTES_MAX)
+pub(in crate::shard) fn is_large(args: Args<'_>, raw: Option<&[u8]>) -> bool {
+    args.len() > SMALL_ARGUMENTS_MAX || raw.is_some_and(|raw| raw.len() > SMALL_BYTES_MAX)
 }
 
 /// The most bytes of a request that one write adds to its key.
@@ -39,7 +39,8 @@ fn request_bytes_max(core: &Core) -> usize {
 impl<D: Disk> Dispatch<'_, D> {
     /// As [`Dispatch::run_in_order`], for a large request.
     #[cold]
-    pub(in crate::shard) fn run_large(&mut self, args: Args<'_>, known: Known<'_>) -> Blocked {
+    pub(in crate::shard) fn run_large(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Blocked {
+        let known = Known { raw, ..Known::default() };
         let earlier = self.requester.reservation.take();
         let row = table::resolve(args[0], args.get(1).copied()).ok().filter(|row| row.command().is_some());
         let Some(row) = row.filter(|_| self.requester.client.authenticated) else {
