@@ -194,6 +194,9 @@ pub const SENDS_BEHIND_DISK: usize = 3;
 pub const REPAIRS_GATHER: Duration = Duration::from_millis(10);
 /// Bytes of repairs that wait for other messages to the same core, or for a tick.
 pub const REPAIRS_GATHER_BYTES: usize = 32 << 10;
+/// A command on very many keys is sent in windows. A window ends at so many keys, or bytes of arguments.
+pub(crate) const WINDOW_KEYS: usize = 2048;
+pub(crate) const WINDOW_BYTES: usize = 2 << 20;
 /// Sub-requests of one multi-key command.
 pub const GATHER_PARTS_MAX: usize = 1 << 20;
 /// How long an idle core sleeps between timer checks.

@@ -95,30 +95,28 @@ impl Allocator {
     unsafe fn resize_large(&self, pointer: *mut u8, old: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the new size is valid for the old alignment.
         let new = unsafe { Layout::from_size_align_unchecked(bytes, old.align()) };
-        match (mappings::is_huge(old), mappings::is_huge(new)) {
-            (false, false) => {
-                make_room(bytes);
-                #[cfg(feature = "testing")]
-                heap::count_copy(old.size(), bytes);
-                // SAFETY: the block is mimalloc's, and stays so.
-                unsafe { MiMalloc.realloc(pointer, old, bytes) }
+        if !mappings::is_huge(old) && !mappings::is_huge(new) {
+            make_room(bytes);
+            #[cfg(feature = "testing")]
+            heap::count_copy(old.size(), bytes);
+            // SAFETY: the block is mimalloc's, and stays so.
+            return unsafe { MiMalloc.realloc(pointer, old, bytes) };
+        }
+        if mappings::is_huge(old) && mappings::is_huge(new) {
+            make_room(bytes.saturating_sub(old.size()));
+            #[cfg(feature = "testing")]
+            heap::count_remapping(old.size(), bytes);
+            // SAFETY: the block is a mapping, and stays one.
+            return unsafe { mappings::resize(pointer, old.size(), bytes) };
+        }
+        // SAFETY: the new block is apart from the old one, and both have at least the copied bytes.
+        unsafe {
+            let moved = self.alloc(new);
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(pointer, old.size().min(bytes));
+                self.dealloc(pointer, old);
             }
-            (true, true) => {
-                make_room(bytes.saturating_sub(old.size()));
-                #[cfg(feature = "testing")]
-                heap::count_remapping(old.size(), bytes);
-                // SAFETY: the block is a mapping, and stays one.
-                unsafe { mappings::resize(pointer, old.size(), bytes) }
-            }
-            // SAFETY: the new block is apart from the old one, and both have at least the copied bytes.
-            _ => unsafe {
-                let moved = self.alloc(new);
-                if !moved.is_null() {
-                    moved.copy_from_nonoverlapping(pointer, old.size().min(bytes));
-                    self.dealloc(pointer, old);
-                }
-                moved
-            },
+            moved
         }
     }
 }

@@ -48,7 +48,8 @@ fn first_brace(key: &[u8]) -> Option<usize> {
 /// Whether two words of this length, which may overlap, cover the key and have no `{`.
 #[inline(always)]
 fn lacks_brace<const BYTES: usize>(key: &[u8]) -> bool {
-    let (Some(first), Some(last)) = (key.first_chunk::<BYTES>(), key.last_chunk::<BYTES>()) else { return false };
+    let Some(first) = key.first_chunk::<BYTES>() else { return false };
+    let Some(last) = key.last_chunk::<BYTES>() else { return false };
     let has_brace = |word: &[u8; BYTES]| word.iter().fold(false, |found, byte| found | (*byte == b'{'));
     key.len() <= 2 * BYTES && !(has_brace(first) | has_brace(last))
 }

@@ -11,6 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::memory_budget::Sum;
+
 /// The capacity is this share of `memory-limit`, and has at least these bytes.
 const CAPACITY_SHARE: usize = 4;
 const CAPACITY_BYTES_MIN: usize = 32 << 20;
@@ -39,7 +41,7 @@ pub(crate) struct RequestBudget {
     /// It changes only while the queue is locked.
     reserved_bytes: AtomicUsize,
     /// The elements of answered requests that checkpoints have yet to store in pages.
-    backlog_bytes: AtomicUsize,
+    pub(crate) backlog: Sum,
     /// No request with a lower ticket waits.
     admitted_below: AtomicU64,
     queue: Mutex<Queue>,
@@ -50,7 +52,7 @@ impl RequestBudget {
         Arc::new(Self {
             capacity_bytes: (memory_limit_bytes / CAPACITY_SHARE).max(CAPACITY_BYTES_MIN),
             reserved_bytes: AtomicUsize::new(0),
-            backlog_bytes: AtomicUsize::new(0),
+            backlog: Sum::default(),
             admitted_below: AtomicU64::new(0),
             queue: Mutex::default(),
         })
@@ -66,16 +68,6 @@ impl RequestBudget {
 
     pub(crate) fn reserved_bytes(&self) -> usize {
         self.reserved_bytes.load(Relaxed)
-    }
-
-    #[inline]
-    pub(crate) fn backlog_bytes(&self) -> usize {
-        self.backlog_bytes.load(Relaxed)
-    }
-
-    /// Replaces one core's share of the backlog.
-    pub(crate) fn replace_backlog(&self, old_bytes: usize, new_bytes: usize) {
-        self.backlog_bytes.fetch_add(new_bytes.wrapping_sub(old_bytes), Relaxed);
     }
 
     /// Queues a request, and admits it at once if it can.
@@ -111,7 +103,7 @@ impl RequestBudget {
 
     fn has_room_for(&self, waiter: &Waiter, admitted_weight: usize, now_us: u64) -> bool {
         let is_overdue = now_us >= waiter.since_us + OVERDUE_US;
-        let backlog_bytes = if is_overdue { 0 } else { self.backlog_bytes() };
+        let backlog_bytes = if is_overdue { 0 } else { self.backlog.total() };
         admitted_weight + backlog_bytes + self.weight_of(waiter.bytes) <= self.capacity_bytes
     }
 }
@@ -178,7 +170,7 @@ mod tests {
     #[test]
     fn the_backlog_delays_a_request_only_for_a_time() {
         let budget = RequestBudget::new(256 * MIB);
-        budget.replace_backlog(0, 60 * MIB);
+        budget.backlog.update(&mut 0, 60 * MIB);
         assert!(budget.enqueue(4 * MIB, 0).is_admitted());
         let larger = budget.enqueue(5 * MIB, 0);
         budget.admit_waiters(OVERDUE_US - 1);

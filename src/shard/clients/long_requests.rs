@@ -46,12 +46,9 @@ impl LongRequests {
 
     #[inline]
     pub(in crate::shard) fn set_backlog(&mut self, core: &Core, own_bytes: usize) {
-        let budget = &core.node.memory_budget.requests;
-        let share = own_bytes - own_bytes % BACKLOG_STEP_BYTES;
-        if share != self.backlog_share {
-            budget.replace_backlog(std::mem::replace(&mut self.backlog_share, share), share);
-        }
-        let bytes = budget.backlog_bytes();
+        let backlog = &core.node.memory_budget.requests.backlog;
+        backlog.update(&mut self.backlog_share, own_bytes - own_bytes % BACKLOG_STEP_BYTES);
+        let bytes = backlog.total();
         if std::mem::replace(&mut self.backlog_bytes, bytes) >= bytes + limits::LONG_REQUEST_BYTES {
             self.note_progress(core);
         }

@@ -42,10 +42,11 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(in crate::shard) fn run_large(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Blocked {
         let known = Known { raw, ..Known::default() };
         let earlier = self.requester.reservation.take();
-        let row = table::resolve(args[0], args.get(1).copied()).ok().filter(|row| row.command().is_some());
-        let Some(row) = row.filter(|_| self.requester.client.authenticated) else {
+        let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { return self.run_in_order(args, known) };
+        // These get their own error, before anything is copied.
+        if row.command().is_none() || !self.requester.client.authenticated {
             return self.run_in_order(args, known);
-        };
+        }
         let bytes = request_memory::estimate(row, args, written_bytes_max(self.core));
         if bytes > request_bytes_max(self.core) {
             self.refuse_too_large(row, bytes);

@@ -15,6 +15,7 @@ use crate::commands::Args;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::{Gather as GatherKind, Row};
+use crate::limits::{WINDOW_BYTES, WINDOW_KEYS};
 use crate::node::shared::memory_budget::StoredBytes;
 use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
@@ -23,9 +24,6 @@ use crate::shard::jobs::io::{ErrorReply, Io, Part};
 
 /// A command with more keys is sent in windows.
 pub(super) const KEYS_AT_ONCE_MAX: usize = 4096;
-/// A window ends at so many keys, or bytes of arguments.
-const WINDOW_KEYS: usize = 2048;
-const WINDOW_BYTES: usize = 2 << 20;
 
 struct ManyKeys {
     row: &'static Row,

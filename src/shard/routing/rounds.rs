@@ -50,6 +50,7 @@ use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::commands::transaction::{Form, Transaction, form};
 use crate::commands::unit::Unit;
+use crate::limits;
 use crate::node::core_map::CoreMap;
 use crate::node::slot;
 use crate::shard::clients::replies::ReplyKind;
@@ -62,7 +63,7 @@ use combine::Combine;
 use pop::{BlockedClients, Pop};
 use transaction::Plan;
 use watch::Watch;
-use windows::{WINDOW_UNITS, Windows, needs_windows};
+use windows::{Windows, needs_windows};
 
 /// A core's commands of several steps.
 #[derive(Default)]
@@ -162,7 +163,7 @@ impl MultiStepCommands {
     /// iteration have sent a window of units, the others wait for the next.
     #[inline]
     pub(in crate::shard) fn next_ended(&mut self) -> Option<(u32, u32, StepResult)> {
-        if self.sent_units >= WINDOW_UNITS {
+        if self.sent_units >= limits::WINDOW_KEYS {
             return None;
         }
         let (number, result) = self.ended.pop_front()?;
@@ -277,7 +278,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.rounds.commands.get_mut(number).windows = Some(windows);
         self.begin_round(number, &units);
         // A window of a few large units takes as long as a full one.
-        self.routing.rounds.sent_units += WINDOW_UNITS;
+        self.routing.rounds.sent_units += limits::WINDOW_KEYS;
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) -> Destination {

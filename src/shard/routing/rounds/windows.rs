@@ -5,19 +5,16 @@ use std::sync::Arc;
 use std::vec;
 
 use crate::commands::unit::Unit;
+use crate::limits::{WINDOW_BYTES, WINDOW_KEYS};
 use crate::node::shared::memory_budget::{MemoryBudget, StoredBytes};
 use crate::shard::execution::request::ReplyBytes;
-
-/// A window ends at so many units, or bytes of them.
-pub(super) const WINDOW_UNITS: usize = 2048;
-const WINDOW_BYTES: usize = 2 << 20;
 
 /// The number of units in the first window of a round.
 #[inline]
 fn first_window(units: &[Unit]) -> usize {
     let mut bytes = 0;
     let mut count = 0;
-    while count < units.len().min(WINDOW_UNITS) && bytes < WINDOW_BYTES {
+    while count < units.len().min(WINDOW_KEYS) && bytes < WINDOW_BYTES {
         bytes += units[count].bytes();
         count += 1;
     }
