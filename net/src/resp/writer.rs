@@ -44,6 +44,16 @@ pub fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// A bulk string of a known length, whose bytes `append` adds in place. It panics if those have another length.
+pub fn bulk_with(out: &mut Vec<u8>, length: usize, append: impl FnOnce(&mut Vec<u8>)) {
+    out.reserve(length + LINE_BYTES_MAX + 2);
+    count_line(out, b'$', length);
+    let start = out.len();
+    append(out);
+    assert_eq!(out.len(), start + length, "a bulk string has the length that it announces");
+    out.extend_from_slice(b"\r\n");
+}
+
 /// A null; in RESP2 the null bulk string.
 #[inline]
 pub fn null(out: &mut Vec<u8>, protocol: Protocol) {

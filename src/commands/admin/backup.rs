@@ -16,7 +16,7 @@ use annulus_rdb::stream::encode_part;
 use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::draft::{Content, SiblingValues, Source};
-use crate::commands::dump::{unpack, value_of};
+use crate::commands::dump::{lend_value, value_of};
 use crate::commands::paged::OpenTree;
 use crate::commands::stream::transfer::items_of;
 use crate::commands::survey::Question;
@@ -175,8 +175,8 @@ impl PageDump {
         let Self { since, ref numbers, expires_at_ms } = *self;
         let selection = Selection { since, numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
         let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
-            NodeContent::Leaf(records) if tree.is_stream() => (id, Node::Leaf(encode_part(items_of(records)))),
-            NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
+            NodeContent::Leaf(records) if tree.is_stream() => (id, Node::Leaf(encode_part(items_of(records.iter())))),
+            NodeContent::Leaf(elements) => (id, Node::Leaf(value_of(elements.of_type(), elements.iter()).to_payload())),
             NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
         });
         Ok(Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() })
@@ -197,7 +197,7 @@ impl PageDump {
 
 /// A string or a small collection, as a dump has it.
 pub(crate) fn sibling_of(stored: &[u8], expires_at_ms: u64) -> Result<Sibling, Stop> {
-    Ok(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) })
+    Ok(Sibling { expires_at_ms, payload: lend_value(Content::Stored(stored), |value| value.to_payload())? })
 }
 
 /// The value that GET shows, followed by the siblings that it hides.

@@ -2,15 +2,17 @@
 //!
 //! Invariant: RESTORE builds its value from decoded elements, so no client can forge a stored form or a tree's root.
 
-use annulus_object::value::CollectionType::{Hash, List, Set, SortedSet};
+use annulus_net::resp::writer;
+use annulus_object::value::CollectionType::{self, Hash, List, Set, SortedSet};
 use annulus_object::value::field_expiry::Field;
-use annulus_object::value::{Collection, Element, TypedValue, pack};
-use annulus_rdb::{ExpiringField, Limits, PayloadError, Value};
+use annulus_object::value::{Element, Elements, TypedValue, pack};
+use annulus_rdb::{ExpiringFieldRef, Limits, PayloadError, Value, ValueRef};
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
-use crate::commands::draft::{Computed, string_of};
+use crate::commands::draft::{Computed, Content, string_of};
 use crate::commands::elements::is;
 use crate::commands::hash::options::EXPIRY_MS_MAX;
+use crate::commands::several_keys::inputs::bounded_range;
 use crate::commands::sorted_set::score;
 use crate::commands::stream::transfer;
 use crate::commands::table::Access::{Exact, Read};
@@ -37,46 +39,64 @@ pub(crate) static ROWS: &[Row] = rows! { Generic:
 };
 
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
+    let now_ms = call.scope.now_ms;
     let Some(content) = call.key.read()? else { return call.reply.null() };
-    let value = with_live_fields(value_of(&content.whole()?)?, call.scope.now_ms);
-    // Each form of the value is freed as soon as the next one is made.
-    let payload = value.map(|value| annulus_rdb::dump(&value));
-    call.reply.bulk_or_null(payload.as_deref())
+    lend_value(content, |mut value| {
+        if let ValueRef::ExpiringHash(mut fields) = value {
+            retain_live_fields(&mut fields, now_ms);
+            if fields.is_empty() {
+                return call.reply.null();
+            }
+            value = ValueRef::of_fields(fields);
+        }
+        writer::bulk_with(call.reply.out, value.payload_bytes(), |out| value.append_payload(out));
+        Ok(())
+    })?
 }
 
-/// Drops the expired fields of a hash; `None` if those are all. An expiry of Valkey that is later than commands allow
-/// becomes the latest that they do.
+/// Drops the expired fields of a hash; `None` if those are all.
 pub(crate) fn with_live_fields(value: Value, now_ms: u64) -> Option<Value> {
     let Value::ExpiringHash(mut fields) = value else { return Some(value) };
+    retain_live_fields(&mut fields, now_ms);
+    (!fields.is_empty()).then(|| Value::of_fields(fields))
+}
+
+/// An expiry of Valkey that is later than commands allow becomes the latest that they do.
+fn retain_live_fields<Bytes>(fields: &mut Vec<(Bytes, Bytes, Option<u64>)>, now_ms: u64) {
     fields.retain_mut(|(_, _, expiry)| {
         *expiry = expiry.map(|at_ms| at_ms.min(EXPIRY_MS_MAX.cast_unsigned()));
         expiry.is_none_or(|at_ms| at_ms > now_ms)
     });
-    (!fields.is_empty()).then(|| Value::of_fields(fields))
 }
 
-/// Decodes a string or a packed collection.
-pub(crate) fn value_of(stored: &[u8]) -> Result<Value, Stop> {
-    match TypedValue::of(stored) {
-        TypedValue::Collection(stream) if stream.is_stream() => Ok(Value::Stream(Box::new(transfer::unpack(stream)?))),
-        TypedValue::Collection(collection) => Ok(unpack(collection)),
-        _ => Ok(Value::String(string_of(stored)?.to_vec())),
+/// Lends a key's value in the form that the encoder takes. Only a stream is copied for that.
+pub(crate) fn lend_value<T>(content: Content<'_>, encode: impl FnOnce(ValueRef<'_>) -> T) -> Result<T, Stop> {
+    let collection = match content {
+        Content::Tree(tree) => Elements::Paged(tree),
+        Content::Stored(stored) => match TypedValue::of(stored) {
+            TypedValue::Collection(packed) => Elements::Packed(packed),
+            _ => return Ok(encode(ValueRef::String(string_of(stored)?))),
+        },
+    };
+    let elements = bounded_range(collection, 0..collection.len())?;
+    if collection.is_stream() {
+        return Ok(encode(ValueRef::Stream(&transfer::unpack(elements)?)));
+    }
+    Ok(encode(value_of(collection.of_type(), elements)))
+}
+
+pub(crate) fn value_of<'a>(of_type: CollectionType, elements: impl Iterator<Item = Element<'a>>) -> ValueRef<'a> {
+    match of_type {
+        List => ValueRef::List(elements.map(|element| element.label).collect()),
+        Set => ValueRef::Set(elements.map(|element| element.label).collect()),
+        Hash => ValueRef::of_fields(elements.map(field_of).collect()),
+        SortedSet => ValueRef::SortedSet(elements.map(|member| (member.label, member.score())).collect()),
     }
 }
 
-pub(crate) fn unpack(collection: Collection<'_>) -> Value {
-    let elements = collection.iter();
-    match collection.of_type() {
-        List => Value::List(elements.map(|element| element.label.to_vec()).collect()),
-        Set => Value::Set(elements.map(|element| element.label.to_vec()).collect()),
-        Hash => Value::of_fields(elements.map(unpack_field).collect()),
-        SortedSet => Value::SortedSet(elements.map(|member| (member.label.to_vec(), member.score())).collect()),
-    }
-}
-
-fn unpack_field(element: Element<'_>) -> ExpiringField {
+fn field_of(element: Element<'_>) -> ExpiringFieldRef<'_> {
     let field = Field::of(element.value);
-    (element.label.to_vec(), field.value().to_vec(), Some(field.expires_at_ms()).filter(|at_ms| *at_ms != 0))
+    (element.label, field.value(), Some(field.expires_at_ms()).filter(|at_ms| *at_ms != 0))
 }
 
 #[derive(Default)]

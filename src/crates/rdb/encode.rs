@@ -3,19 +3,19 @@
 use std::io::{self, Write};
 
 use crate::format::{Family, REDIS_EXPIRY_MS_MAX, VALKEY_NO_EXPIRY, plain_type};
-use crate::{ExpiringField, Value, stream};
+use crate::{ExpiringFieldRef, ValueRef, stream};
 
-pub(crate) fn type_byte(value: &Value, family: Family) -> u8 {
+pub(crate) fn type_byte(value: &ValueRef<'_>, family: Family) -> u8 {
     match value {
-        Value::String(_) => plain_type::STRING,
-        Value::List(_) => plain_type::LIST,
-        Value::Set(_) => plain_type::SET,
-        Value::Hash(_) => plain_type::HASH,
-        Value::SortedSet(_) => plain_type::SORTED_SET,
-        Value::ExpiringHash(_) if family == Family::Valkey => plain_type::VALKEY_EXPIRING_HASH,
-        Value::ExpiringHash(_) => plain_type::REDIS_EXPIRING_HASH,
-        Value::Stream(stream) if stream::encode::needs_active_times(stream) => plain_type::STREAM_WITH_ACTIVE_TIMES,
-        Value::Stream(_) => plain_type::STREAM,
+        ValueRef::String(_) => plain_type::STRING,
+        ValueRef::List(_) => plain_type::LIST,
+        ValueRef::Set(_) => plain_type::SET,
+        ValueRef::Hash(_) => plain_type::HASH,
+        ValueRef::SortedSet(_) => plain_type::SORTED_SET,
+        ValueRef::ExpiringHash(_) if family == Family::Valkey => plain_type::VALKEY_EXPIRING_HASH,
+        ValueRef::ExpiringHash(_) => plain_type::REDIS_EXPIRING_HASH,
+        ValueRef::Stream(stream) if stream::encode::needs_active_times(stream) => plain_type::STREAM_WITH_ACTIVE_TIMES,
+        ValueRef::Stream(_) => plain_type::STREAM,
     }
 }
 
@@ -44,31 +44,31 @@ pub(crate) fn string(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)
 }
 
-pub(crate) fn value(out: &mut impl Write, value: &Value, family: Family) -> io::Result<()> {
+pub(crate) fn value(out: &mut impl Write, value: &ValueRef<'_>, family: Family) -> io::Result<()> {
     match value {
-        Value::String(bytes) => string(out, bytes),
-        Value::List(elements) | Value::Set(elements) => {
+        ValueRef::String(bytes) => string(out, bytes),
+        ValueRef::List(elements) | ValueRef::Set(elements) => {
             length(out, elements.len() as u64)?;
             elements.iter().try_for_each(|element| string(out, element))
         }
-        Value::Hash(pairs) => {
+        ValueRef::Hash(pairs) => {
             length(out, pairs.len() as u64)?;
             pairs.iter().try_for_each(|(field, value)| string(out, field).and_then(|()| string(out, value)))
         }
-        Value::SortedSet(pairs) => {
+        ValueRef::SortedSet(pairs) => {
             length(out, pairs.len() as u64)?;
             pairs.iter().try_for_each(|(member, score)| {
                 string(out, member)?;
                 out.write_all(&score.to_le_bytes())
             })
         }
-        Value::ExpiringHash(fields) if family == Family::Valkey => valkey_fields(out, fields),
-        Value::ExpiringHash(fields) => redis_fields(out, fields),
-        Value::Stream(stream) => stream::encode::stream(out, stream),
+        ValueRef::ExpiringHash(fields) if family == Family::Valkey => valkey_fields(out, fields),
+        ValueRef::ExpiringHash(fields) => redis_fields(out, fields),
+        ValueRef::Stream(stream) => stream::encode::stream(out, stream),
     }
 }
 
-fn redis_fields(out: &mut impl Write, fields: &[ExpiringField]) -> io::Result<()> {
+fn redis_fields(out: &mut impl Write, fields: &[ExpiringFieldRef<'_>]) -> io::Result<()> {
     let earliest_ms = fields.iter().filter_map(|(_, _, expiry)| *expiry).fold(REDIS_EXPIRY_MS_MAX, u64::min);
     out.write_all(&earliest_ms.to_le_bytes())?;
     length(out, fields.len() as u64)?;
@@ -79,7 +79,7 @@ fn redis_fields(out: &mut impl Write, fields: &[ExpiringField]) -> io::Result<()
     })
 }
 
-fn valkey_fields(out: &mut impl Write, fields: &[ExpiringField]) -> io::Result<()> {
+fn valkey_fields(out: &mut impl Write, fields: &[ExpiringFieldRef<'_>]) -> io::Result<()> {
     length(out, fields.len() as u64)?;
     fields.iter().try_for_each(|(field, value, expiry)| {
         string(out, field)?;

@@ -33,6 +33,7 @@ pub mod stream;
 #[cfg(test)]
 mod tests;
 mod value;
+mod value_ref;
 mod writer;
 
 pub use error::{PayloadError, ReadError};
@@ -42,4 +43,5 @@ pub use payload::{dump, restore, restore_with_spool};
 pub use reader::{Entry, Reader};
 pub use spool::{Blob, Spool};
 pub use value::{ExpiringField, Limits, Unsupported, Value};
+pub use value_ref::{ExpiringFieldRef, ValueRef};
 pub use writer::Writer;

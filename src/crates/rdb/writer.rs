@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
 
 use crate::format::{CRC, Checksum, Family, opcode};
-use crate::{Value, encode};
+use crate::{Value, ValueRef, encode};
 
 const FIRST_VERSION: u16 = 10;
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -43,6 +43,7 @@ impl<W: Write> Writer<W> {
 
     /// Adds a key. Redis refuses a file that has the same key twice in one database.
     pub fn write_entry(&mut self, database: u64, key: &[u8], expires_ms: Option<i64>, value: &Value) -> io::Result<()> {
+        let value = &ValueRef::from(value);
         let type_byte = encode::type_byte(value, self.family);
         let version = encode::version_of(type_byte);
         if version > self.version && self.seek.is_none() {

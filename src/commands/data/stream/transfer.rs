@@ -15,7 +15,7 @@ use annulus_object::value::stream::{
     self, Consumer, Edits, Entry, Group, Header, Pending, Prefix, Record, Stream, StreamId,
 };
 use annulus_object::value::tree::TreeId;
-use annulus_object::value::{Collection, CollectionMut, Element, Elements};
+use annulus_object::value::{CollectionMut, Element, Elements};
 use annulus_rdb::Spool;
 use annulus_rdb::stream::{self as rdb, Builder, Item};
 
@@ -68,14 +68,14 @@ fn item_of(record: Record<'_>) -> Option<Item> {
     })
 }
 
-/// The items of a packed stream, or of one leaf.
-pub(crate) fn items_of(records: Collection<'_>) -> impl Iterator<Item = Item> {
-    records.iter().filter_map(Record::decode).filter_map(item_of)
+/// The items of a whole stream, or of one leaf.
+pub(crate) fn items_of<'a>(records: impl Iterator<Item = Element<'a>>) -> impl Iterator<Item = Item> {
+    records.filter_map(Record::decode).filter_map(item_of)
 }
 
-pub(crate) fn unpack(stream: Collection<'_>) -> Result<rdb::Stream, Stop> {
+pub(crate) fn unpack<'a>(records: impl Iterator<Item = Element<'a>>) -> Result<rdb::Stream, Stop> {
     let mut builder = Builder::new(Spool::in_memory());
-    let added = items_of(stream).try_for_each(|item| builder.add(item));
+    let added = items_of(records).try_for_each(|item| builder.add(item));
     added.and_then(|()| builder.finish()).map_err(|error| format!("ERR {error}").into())
 }
 

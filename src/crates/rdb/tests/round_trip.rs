@@ -17,6 +17,7 @@ fn values() -> Vec<Value> {
 #[test]
 fn payloads_survive() {
     for value in values() {
+        assert_eq!(crate::ValueRef::from(&value).payload_bytes(), dump(&value).len());
         assert_eq!(restore(&dump(&value), LIMITS), Ok(value));
     }
 }
