@@ -24,9 +24,16 @@ use crate::config::runtime::parameters;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::view::coverage::PartitionSet;
 
+/// CONFIG GET matches each of its patterns with the name of each parameter.
+const PATTERN_BYTES_MAX: usize = 16 << 10;
+
 /// CONFIG GET.
 pub fn config_get(context: &mut SessionCommand<'_>, args: Args<'_>) {
-    let patterns = &args[2..];
+    let patterns: Vec<_> = args[2..].iter().map(|pattern| glob::simplified_ignoring_case(pattern)).collect();
+    if patterns.iter().map(|pattern| pattern.len().max(1)).sum::<usize>() > PATTERN_BYTES_MAX {
+        let error = format!("ERR CONFIG GET takes at most {PATTERN_BYTES_MAX} bytes of parameters");
+        return writer::error(context.out, &error);
+    }
     let matches = |name: &str| patterns.iter().any(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
     // The password gives all rights of `default`.
     let shows_password = context.client.restricted_user().is_none_or(|user| user.may_run_acl(b"setuser"));

@@ -47,7 +47,8 @@ impl SubscriberQuery {
             let name = String::from_utf8_lossy(args[1]);
             return Err(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."));
         }
-        Ok(Self { kind, selection: Selection::Matching(args.get(2).copied().unwrap_or(b"*").to_vec()) })
+        let pattern = glob::simplified(args.get(2).copied().unwrap_or(b"*"));
+        Ok(Self { kind, selection: Selection::Matching(pattern.into_owned()) })
     }
 
     pub(super) fn of_names(kind: Kind, names: Args<'_>) -> Self {

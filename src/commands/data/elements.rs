@@ -390,7 +390,9 @@ pub(crate) fn scan(
     if collection.has_expired_fields(call.scope.now_ms) {
         found.retain(|element| Field::of(element.value).is_live(call.scope.now_ms));
     }
-    found.retain(|element| pattern.is_none_or(|pattern| glob::matches(pattern, element.label)));
+    if let Some(pattern) = pattern.map(glob::simplified) {
+        found.retain(|element| glob::matches(&pattern, element.label));
+    }
     call.reply.array(2)?;
     call.reply.bulk(next.to_string().as_bytes())?;
     // These replies have flat strings in RESP3 too.

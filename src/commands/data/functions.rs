@@ -149,7 +149,8 @@ fn list(catalog: &FunctionCatalog, options: Args<'_>, reply: ReplyWriter<'_>) ->
             return Err(format!("ERR Unknown argument {}", shown(option)));
         }
     }
-    let matches = |name: &str| pattern.is_none_or(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
+    let pattern = glob::simplified_ignoring_case(pattern.unwrap_or(b"*"));
+    let matches = |name: &str| glob::matches_ignoring_case(&pattern, name.as_bytes());
     let libraries: Vec<_> = catalog.libraries.values().filter(|library| matches(library.name())).collect();
     writer::array_header(reply.out, libraries.len());
     for library in libraries {

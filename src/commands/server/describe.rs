@@ -231,7 +231,8 @@ fn list(out: &mut Vec<u8>, filter: Args<'_>) {
             listed(out, |row| row.categories() & bit != 0);
         }
         [by, kind, value] if is(by, "FILTERBY") && is(kind, "PATTERN") => {
-            listed(out, |row| glob::matches_ignoring_case(value, row.name.as_bytes()));
+            let pattern = glob::simplified_ignoring_case(value);
+            listed(out, |row| glob::matches_ignoring_case(&pattern, row.name.as_bytes()));
         }
         _ => write::error(out, "ERR syntax error"),
     }

@@ -56,7 +56,7 @@ pub(crate) struct KeyQuery {
 
 impl KeyQuery {
     pub(super) fn of_all(database: Database, pattern: &[u8]) -> Self {
-        Self { database, pattern: pattern.to_vec(), of_type: None, cursor: 0, count: None }
+        Self { database, pattern: glob::simplified(pattern).into_owned(), of_type: None, cursor: 0, count: None }
     }
 
     fn matches(&self, key: &[u8]) -> bool {

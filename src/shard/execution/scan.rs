@@ -338,7 +338,7 @@ impl Scan {
             Some(Command::Scan) => {
                 let options = scan_options::parse(request.args).expect("checked by the core that sent it");
                 scan.kind = Kind::Scan;
-                scan.pattern = options.pattern.map(<[u8]>::to_vec);
+                scan.pattern = options.pattern.map(|pattern| glob::simplified(pattern).into_owned());
                 scan.lists_expired = request.args.ends_with(&[b"TYPE", UNPURGED.as_bytes()]);
                 scan.of_type = if scan.lists_expired { None } else { scan_options::wanted_type(request.args) };
                 scan.budget = options.count;
@@ -358,7 +358,7 @@ impl Scan {
                 }
             }
             Some(Command::Keys) => {
-                scan.pattern = (request.args[1] != b"*").then(|| request.args[1].to_vec());
+                scan.pattern = (request.args[1] != b"*").then(|| glob::simplified(request.args[1]).into_owned());
             }
             Some(Command::RandomKey) => scan.kind = Kind::RandomKey,
             Some(Command::ClusterCountKeysInSlot) => scan.walk_slot(Kind::CountSlot, request),
