@@ -3,6 +3,7 @@
 //! * The allocator keeps freed memory for a second, or until it next runs. Near the limit it has to return that at once.
 //! * Transparent huge pages save CPU on a large index, but make each sparsely used buffer resident as a whole. So they are off
 //!   while the process is small, and again near the limit, where they would fill the holes that the allocator has returned.
+//!   The allocator never returns a hole that was filled earlier, so under a low limit they stay off.
 
 #![allow(unsafe_code)] // SAFETY: each item below says why it is sound.
 
@@ -24,7 +25,9 @@ use crate::node::telemetry::heap;
 const PERIOD: Duration = Duration::from_millis(4);
 /// Huge pages begin at so many resident bytes for each core.
 const HUGE_PAGES_FROM_BYTES: u64 = 16 << 20;
-/// Memory is returned whenever the process has grown by this share of the limit since the last time.
+/// They need a limit of this size. After a few of the largest commands, the holes that they have filled take 100 MiB.
+const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 1 << 30;
+/// Memory is returned whenever the process has grown by this share of the limit since the last time, or frees a block of that size.
 const SLACK_SHARE: u64 = 64;
 /// An allocation of this size causes a check, because one event-loop iteration can make many.
 const LARGE_BYTES: usize = 2 << 20;
@@ -35,7 +38,7 @@ const LARGE_BYTES: usize = 2 << 20;
 pub struct Allocator;
 
 // SAFETY: a block's layout decides whether it belongs to mimalloc or to `mappings`, and callers pass the layout with which they
-// got it. Each method passes its caller's guarantees on to that owner. Neither `make_room` nor the counters allocate.
+// got it. Each method passes its caller's guarantees on to that owner. Neither the checks of the process nor the counters allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -66,9 +69,9 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         #[cfg(feature = "testing")]
         heap::count_release(layout.size());
-        if mappings::is_huge(layout) {
+        if layout.size() >= LARGE_BYTES {
             // SAFETY: see above.
-            return unsafe { mappings::free(pointer, layout.size()) };
+            return unsafe { Self::free_large(pointer, layout) };
         }
         // SAFETY: see above.
         unsafe { MiMalloc.dealloc(pointer, layout) }
@@ -90,6 +93,20 @@ unsafe impl GlobalAlloc for Allocator {
 impl Allocator {
     /// # Safety
     ///
+    /// As [`GlobalAlloc::dealloc`].
+    #[cold]
+    unsafe fn free_large(pointer: *mut u8, layout: Layout) {
+        if mappings::is_huge(layout) {
+            // SAFETY: the block is a mapping.
+            return unsafe { mappings::free(pointer, layout.size()) };
+        }
+        // SAFETY: the block is mimalloc's.
+        unsafe { MiMalloc.dealloc(pointer, layout) };
+        return_if_large(layout.size());
+    }
+
+    /// # Safety
+    ///
     /// As [`GlobalAlloc::realloc`].
     #[cold]
     unsafe fn resize_large(&self, pointer: *mut u8, old: Layout, bytes: usize) -> *mut u8 {
@@ -100,7 +117,9 @@ impl Allocator {
             #[cfg(feature = "testing")]
             heap::count_copy(old.size(), bytes);
             // SAFETY: the block is mimalloc's, and stays so.
-            return unsafe { MiMalloc.realloc(pointer, old, bytes) };
+            let moved = unsafe { MiMalloc.realloc(pointer, old, bytes) };
+            return_if_large(old.size());
+            return moved;
         }
         if mappings::is_huge(old) && mappings::is_huge(new) {
             make_room(bytes.saturating_sub(old.size()));
@@ -128,12 +147,23 @@ fn make_room(bytes: usize) {
     }
 }
 
+/// Returns the memory of a freed block to the system, if the block was large beside the limit and the process is not small.
+/// The next command could not reuse it for a mapping, whose pages become resident later and without a check.
+fn return_if_large(freed_bytes: usize) {
+    if let Some(Ok(mut process)) = PROCESS.get().map(Mutex::try_lock)
+        && freed_bytes as u64 >= process.limit_bytes / SLACK_SHARE
+        && process.anonymous_bytes().is_some_and(|bytes| bytes > process.limit_bytes / 2)
+    {
+        process.return_memory();
+    }
+}
+
 static PROCESS: OnceLock<Mutex<Process>> = OnceLock::new();
 
 struct Process {
     statm: File,
     limit_bytes: u64,
-    /// `None` if the operator has switched huge pages off.
+    /// `None` if the limit is low, or the operator has switched huge pages off.
     huge_pages_from_bytes: Option<u64>,
     has_huge_pages: bool,
     /// The least resident size since memory was last returned.
@@ -145,7 +175,8 @@ struct Process {
 pub(crate) fn watch(limit_bytes: u64, cores: u16) {
     let Ok(statm) = File::open("/proc/self/statm") else { return };
     let controls = transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
-    let huge_pages_from_bytes = controls.then_some(HUGE_PAGES_FROM_BYTES * u64::from(cores));
+    let may_use_huge_pages = controls && limit_bytes >= HUGE_PAGES_LIMIT_BYTES_MIN;
+    let huge_pages_from_bytes = may_use_huge_pages.then_some(HUGE_PAGES_FROM_BYTES * u64::from(cores));
     let checked = Instant::now();
     let process =
         Process { statm, limit_bytes, huge_pages_from_bytes, has_huge_pages: false, lowest_bytes: 0, checked };
@@ -182,9 +213,13 @@ impl Process {
         }
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if is_near_limit && bytes + added_bytes > self.lowest_bytes + self.limit_bytes / SLACK_SHARE {
-            mimalloc::collect(true);
-            self.lowest_bytes = self.anonymous_bytes().unwrap_or(bytes);
+            self.return_memory();
         }
+    }
+
+    fn return_memory(&mut self) {
+        mimalloc::collect(true);
+        self.lowest_bytes = self.anonymous_bytes().unwrap_or(self.lowest_bytes);
     }
 }
 

@@ -7,8 +7,9 @@ use std::ptr;
 
 use rustix::mm::{Advice, MapFlags, MremapFlags, ProtFlags, madvise, mmap_anonymous, mremap, munmap};
 
-/// The buffers of the longest values are smaller. mimalloc reuses those, which saves their page faults.
-const HUGE_BYTES: usize = 33 << 20;
+/// The buffers for the longest values of the default settings are smaller. mimalloc reuses those, which saves their page faults.
+/// Such a buffer that has doubled is larger, and its unused half takes no memory in a new mapping.
+const HUGE_BYTES: usize = 20 << 20;
 /// A mapping has at least this alignment.
 const PAGE_BYTES_MIN: usize = 4096;
 
