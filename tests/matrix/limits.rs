@@ -60,10 +60,11 @@ fn repeated_keys_and_elements(nodes: &Deployment) {
     expect(nodes, command!["SADD", KEY, text(0, MIB)], ":1");
     let mut meter = crate::work::Meter::of(nodes);
     let before = meter.read_when_idle();
-    expect(nodes, repeating("SUNION absent", KEY.as_bytes(), 300), "these keys exceed 256 MiB");
+    expect(nodes, repeating("ZUNION 301 absent", KEY.as_bytes(), 300), "these keys exceed 256 MiB");
     let copied = meter.read_when_idle().since(before).get("core_collection_copied_bytes");
     assert!(copied < 30 * MIB as u64, "a refused command has copied {copied} bytes");
-    expect(nodes, repeating("ZUNION 301 absent", KEY.as_bytes(), 300), "these keys exceed 256 MiB");
+    // A command without weights reads a repeated key once.
+    expect(nodes, repeating("SUNION absent", KEY.as_bytes(), 300), "*1[");
     expect(nodes, command!["SRANDMEMBER", KEY, "-65"], "would exceed 64 MiB");
     expect(nodes, repeating("MSETNX", b"k", 2 * NEW_KEYS_MAX + 2), "keys in one MSETNX");
 }

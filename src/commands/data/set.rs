@@ -199,6 +199,7 @@ fn sinter(call: &mut Call<'_>) -> Result<(), Stop> {
 
 fn sunion(call: &mut Call<'_>) -> Result<(), Stop> {
     combine(call, |sets| {
+        let sets = inputs::distinct(sets);
         inputs::check_union(&sets)?;
         let (mut members, mut seen) = (Vec::new(), HashSet::new());
         for set in sets {

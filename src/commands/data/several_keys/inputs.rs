@@ -11,6 +11,9 @@ use crate::commands::call::{Stop, WRONG_TYPE};
 use crate::commands::draft::{Content, Draft, Source, elements_of, string_of};
 use crate::limits;
 
+/// The most elements that a command reads again, because it names their keys more than once.
+const REPEATED_ELEMENTS_MAX: usize = 1 << 24;
+
 /// A key that a command reads beside its own.
 pub(crate) struct OtherKey<'a> {
     /// As in the command's arguments.
@@ -58,7 +61,28 @@ pub(crate) fn collections<'v>(
     names: Args<'_>,
     types: &[CollectionType],
 ) -> Result<Vec<InputCollection<'v>>, Stop> {
-    read(own, others, names)?.into_iter().map(|input| input.collection(types)).collect()
+    let mut is_named = vec![false; others.len() + 1];
+    let collection_of = |input: Input<'v>| {
+        let is_repeated = std::mem::replace(&mut is_named[input.other.map_or(0, |index| index + 1)], true);
+        Ok(InputCollection { is_repeated, ..input.collection(types)? })
+    };
+    read(own, others, names)?.into_iter().map(collection_of).collect()
+}
+
+/// Leaves out the collections that were named before.
+pub(crate) fn distinct(mut collections: Vec<InputCollection<'_>>) -> Vec<InputCollection<'_>> {
+    collections.retain(|collection| !collection.is_repeated);
+    collections
+}
+
+/// A command with weights reads a collection each time that it is named, so a short one could otherwise run for hours.
+pub(crate) fn check_repetitions(collections: &[InputCollection<'_>]) -> Result<(), Stop> {
+    let repeated = collections.iter().filter(|collection| collection.is_repeated);
+    if repeated.map(|collection| collection.elements.len()).sum::<usize>() > REPEATED_ELEMENTS_MAX {
+        let advice = "name each key once";
+        return Err(format!("ERR the repeated keys exceed {REPEATED_ELEMENTS_MAX} elements: {advice}").into());
+    }
+    Ok(())
 }
 
 impl<'v> Input<'v> {
@@ -78,7 +102,8 @@ impl<'v> Input<'v> {
     /// The collection, which must have one of the `types`. A missing key is an empty one of the first.
     pub(crate) fn collection(self, types: &[CollectionType]) -> Result<InputCollection<'v>, Stop> {
         let found = types.iter().map(|of_type| elements_of(self.content, *of_type)).reduce(Result::or);
-        Ok(InputCollection { elements: found.expect("there is a type")?, other: self.other, omitted: self.omitted })
+        let elements = found.expect("there is a type")?;
+        Ok(InputCollection { elements, other: self.other, omitted: self.omitted, is_repeated: false })
     }
 }
 
@@ -88,6 +113,8 @@ pub(crate) struct InputCollection<'v> {
     elements: Elements<'v>,
     other: Option<usize>,
     omitted: usize,
+    /// The command has named its key before.
+    is_repeated: bool,
 }
 
 impl<'v> InputCollection<'v> {
@@ -132,9 +159,9 @@ impl<'v> InputCollection<'v> {
         })
     }
 
-    /// Adds elements that were read here to the bytes that a command has read from its other keys, and limits those.
+    /// Adds elements that were read here to the bytes that a command has read from its other keys or read again, and limits those.
     pub(crate) fn count(&self, read: impl Iterator<Item = Element<'v>>, bytes: &mut usize) -> Result<(), Stop> {
-        if self.other.is_some() {
+        if self.other.is_some() || self.is_repeated {
             *bytes += read.map(|element| element.label.len() + element.value.len()).sum::<usize>();
         }
         let most = limits::COMBINED_BYTES_MAX;
@@ -176,7 +203,8 @@ pub(crate) fn check_union(sets: &[InputCollection<'_>]) -> Result<(), Stop> {
 }
 
 /// The members of the smallest set that all others have.
-pub(crate) fn intersection(mut sets: Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop> {
+pub(crate) fn intersection(sets: Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop> {
+    let mut sets = distinct(sets);
     sets.sort_by_key(InputCollection::cardinality);
     let (mut members, mut bytes) = (sets[0].all()?.collect(), 0);
     for set in &sets[1..] {
@@ -187,6 +215,10 @@ pub(crate) fn intersection(mut sets: Vec<InputCollection<'_>>) -> Result<Vec<Ele
 
 /// The members of the first set that no other has. Each other set costs the lesser of its length and the first one's.
 pub(crate) fn difference(sets: Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop> {
+    if sets[1..].iter().any(|set| set.other == sets[0].other) {
+        return Ok(Vec::new());
+    }
+    let sets = distinct(sets);
     let mut members: Vec<_> = sets[0].all()?.collect();
     let (mut removed, mut bytes) = (HashSet::new(), 0);
     for set in &sets[1..] {

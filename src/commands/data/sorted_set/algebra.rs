@@ -102,6 +102,9 @@ fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
         };
         options = &rest[consumed..];
     }
+    if is_weighted {
+        inputs::check_repetitions(&sets)?;
+    }
     let mut result = match operation {
         SetOperation::Union => inputs::check_union(&sets).and_then(|()| union(&mut inputs, aggregate))?,
         SetOperation::Intersection => intersection(&mut inputs, aggregate)?,
