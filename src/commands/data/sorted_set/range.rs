@@ -223,6 +223,7 @@ fn count(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
 fn remove(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
     let positions = between(call, kind)?;
     if !positions.is_empty() {
+        call.key.collection(SortedSet)?.announce_reads(positions.len())?;
         call.edit(SortedSet, &[])?.remove_range(positions.clone())?;
     }
     call.reply.integer(positions.len())

@@ -109,6 +109,15 @@ impl<'a> Elements<'a> {
         }
     }
 
+    /// Counts so many elements against [`Tree::limit_reads`], for an edit that will visit each of them.
+    #[inline]
+    pub fn announce_reads(self, count: usize) -> Result<(), Missing> {
+        match self {
+            Self::Packed(_) => Ok(()),
+            Self::Paged(tree) => tree.charge_range(count),
+        }
+    }
+
     /// The rank of a sorted set's member, and the member.
     #[inline]
     pub fn rank(self, label: &[u8]) -> Result<Option<(usize, Element<'a>)>, Missing> {
