@@ -169,6 +169,8 @@ pub(super) fn update<'a>(
     for label in labels {
         plan.add(label, edited[label]);
     }
+    // It is larger than the plan, and the edits need that memory.
+    drop(edited);
     if !plan.edits.is_empty() {
         plan.apply(call)?;
         events.record(call);
