@@ -15,6 +15,9 @@ use crate::shard::core::Lone;
 use crate::shard::execution::request::ReplyBytes;
 use crate::shard::figures;
 
+/// A longer reply buffer is not kept for the next command.
+const KEPT_SCRATCH_BYTES_MAX: usize = 64 << 10;
+
 impl<D: Disk> Dispatch<'_, D> {
     /// A command about the connection or the node.
     #[inline(never)]
@@ -90,7 +93,9 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.core.outbox.shutdown = true;
             }
         }
-        self.routing.scratch = out;
+        if out.capacity() <= KEPT_SCRATCH_BYTES_MAX {
+            self.routing.scratch = out;
+        }
         Ok(())
     }
 
