@@ -22,6 +22,8 @@ use crate::limits;
 const OVERHEAD_BYTES: usize = 64;
 /// The same per key of a blocking pop, which waits in a table of the key's core.
 const BLOCKED_KEY_BYTES: usize = 1 << 10;
+/// In a cluster the core of a watched key takes so much more, to read it again and again.
+const REREAD_BYTES: usize = 384;
 
 /// The memory that all open transactions and blocking pops of one core may take, and how much of it they take.
 #[derive(Debug)]
@@ -60,7 +62,10 @@ pub struct Share {
 impl Share {
     /// Reserves memory for arguments. The error is the reply.
     pub fn grow(&mut self, budget: &Arc<Budget>, args: Args<'_>) -> Result<(), String> {
-        let bytes: usize = args.iter().map(|argument| argument.len() + OVERHEAD_BYTES).sum();
+        self.grow_by(budget, args.iter().map(|argument| argument.len() + OVERHEAD_BYTES).sum())
+    }
+
+    fn grow_by(&mut self, budget: &Arc<Budget>, bytes: usize) -> Result<(), String> {
         if self.bytes + bytes > limits::TRANSACTION_BYTES_MAX {
             let most = limits::TRANSACTION_BYTES_MAX >> 20;
             return Err(format!("ERR the transaction is larger than {most} MiB: send its commands in several"));
@@ -98,8 +103,9 @@ impl Share {
 
     /// Reserves memory for a watched key: in the transaction, in this share, and on the key's core, which must retain the key.
     /// The error is the reply.
-    pub(crate) fn retain(&mut self, budget: &Arc<Budget>, name: &[u8]) -> Result<(), String> {
-        self.grow(budget, &[name; 3])?;
+    pub(crate) fn retain(&mut self, budget: &Arc<Budget>, name: &[u8], is_in_cluster: bool) -> Result<(), String> {
+        let state_bytes = if is_in_cluster { REREAD_BYTES } else { 0 };
+        self.grow_by(budget, 3 * (name.len() + OVERHEAD_BYTES) + state_bytes)?;
         self.retained.push(name.to_vec());
         Ok(())
     }

@@ -36,7 +36,7 @@ impl<D: Disk> Dispatch<'_, D> {
         for key in &args[1..] {
             let name = database.name(key);
             if !transaction.watched.contains_key(&name) {
-                transaction.share.retain(&self.core.transactions, &name)?;
+                transaction.share.retain(&self.core.transactions, &name, !self.core.cluster.is_standalone())?;
                 self.routing.signal(self.core, &Signal::about(SignalKind::Retain, &name));
                 units.of(name);
             }
