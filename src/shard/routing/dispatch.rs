@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::Routing;
 use super::gather::Gather;
-use super::many_keys::KEYS_AT_ONCE_MAX;
+use super::many_keys::{BYTES_AT_ONCE_MAX, KEYS_AT_ONCE_MAX};
 use super::mesh::RequestFlags;
 use crate::commands::call::{self, Halt, ReplyWriter, Scope};
 use crate::commands::client_state::ClientState;
@@ -189,7 +189,7 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) -> DispatchResult<Destination> {
         match row.route {
             Route::OneKey => return self.route_known_key(row, args, known),
-            Route::Gather(kind) => return self.route_keys(row, kind, args),
+            Route::Gather(kind) => return self.route_keys(row, kind, args, known.raw.map_or(0, <[u8]>::len)),
             Route::Script => return self.route_script(row, args, known),
             Route::Rounds => return self.route_rounds(row, args),
             Route::Protocol => {
@@ -410,12 +410,18 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Splits a multi-key command into one single-key command per key, which its core can run by itself.
     #[inline(never)]
-    fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) -> DispatchResult<Destination> {
+    fn route_keys(
+        &mut self,
+        row: &'static Row,
+        kind: GatherKind,
+        args: Args<'_>,
+        request_bytes: usize,
+    ) -> DispatchResult<Destination> {
         let database = self.requester.client.database;
         check_keys(database, row, args)?;
         let positions = row.key_positions(args.len());
         let parts = positions.len();
-        if parts > KEYS_AT_ONCE_MAX {
+        if parts > KEYS_AT_ONCE_MAX || parts > 1 && request_bytes > BYTES_AT_ONCE_MAX {
             self.route_many_keys(row, kind, args);
             return Ok(Destination::Elsewhere);
         }

@@ -1,4 +1,4 @@
-//! MGET, MSET, DEL and their relatives with very many keys. All their parts together would hold the core, and take many times
+//! MGET, MSET, DEL and their relatives with very many or very long arguments. All their parts together would hold the core, and take many times
 //! the memory of the request. So a job sends a window of them at a time. These commands are atomic only for each key anyway.
 //!
 //! Invariant: no other command of the client runs beside such a job, so its commands on a key keep their order.
@@ -22,8 +22,9 @@ use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
 use crate::shard::jobs::JobResult;
 use crate::shard::jobs::io::{ErrorReply, Io, Part};
 
-/// A command with more keys is sent in windows.
+/// A command with more keys, or with more bytes, is sent in windows.
 pub(super) const KEYS_AT_ONCE_MAX: usize = 4096;
+pub(super) const BYTES_AT_ONCE_MAX: usize = 8 * WINDOW_BYTES;
 
 struct ManyKeys {
     row: &'static Row,
