@@ -70,6 +70,10 @@ impl Answers for ReplyRouter<'_> {
         }
     }
 
+    fn is_unwanted(&self, to: ReplyTo) -> bool {
+        matches!(to, ReplyTo::Gather { gather, .. } if self.routing.gathers.is_too_large(gather))
+    }
+
     fn send(
         &mut self,
         core: &Core,

@@ -3,6 +3,7 @@
 pub(crate) mod bitfield;
 mod search;
 
+use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::changes::padded;
 use crate::commands::data::parse_integer;
@@ -22,7 +23,7 @@ pub(crate) static ROWS: &[Row] = rows! { Bitmap:
     "setbit" 4 (1 1 1) [WRITE DENYOOM] "2.2.0"
         => data(setbit, Exact, "key offset value", "O(N) for N bytes of the value",
             "Sets one bit of a value, and returns the bit before.")
-        .access(RW | ACCESS | UPDATE);
+        .access(RW | ACCESS | UPDATE).padding(end_of_bit);
     "bitcount" -2 (1 1 1) [READONLY] "2.6.0"
         => data(search::bitcount, Read, "key [start [end [BYTE | BIT]]]", "O(N) for N bytes of the value",
             "Counts the bits of a value that are 1.")
@@ -32,7 +33,8 @@ pub(crate) static ROWS: &[Row] = rows! { Bitmap:
             "key [GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value \
              | INCRBY encoding offset increment>] [operation [operation ...]]",
             "O(N) for N bytes of the value", "Reads and writes integers of any width within a value.")
-        .options(&[(&["SET", "INCRBY"], Exact)]).access(RW | ACCESS | UPDATE | VARIABLE_FLAGS);
+        .options(&[(&["SET", "INCRBY"], Exact)]).access(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
+        .padding(bitfield::end_of_writes);
     "bitfield_ro" -2 (1 1 1) [READONLY FAST] "6.0.0"
         => data(bitfield::bitfield_ro, Read, "key [GET encoding offset [GET encoding offset ...]]",
             "O(N) for N fields", "Reads integers of any width within a value.")
@@ -52,6 +54,10 @@ fn getbit(call: &mut Call<'_>) -> Result<(), Stop> {
     let (index, mask) = position(call)?;
     let byte = call.key.string()?.and_then(|value| value.get(index).copied()).unwrap_or(0);
     call.reply.integer(byte & mask != 0)
+}
+
+fn end_of_bit(args: Args<'_>) -> Option<usize> {
+    Some(usize::try_from(parse_integer(args[2])?).ok()? / 8 + 1)
 }
 
 fn setbit(call: &mut Call<'_>) -> Result<(), Stop> {

@@ -2,6 +2,7 @@
 
 use annulus_object::value::decimal::Decimal;
 
+use crate::commands::Args;
 use crate::commands::call::{Call, NOT_AN_INTEGER, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::Computed;
@@ -35,7 +36,7 @@ pub(crate) static ROWS: &[Row] = rows! { String:
     "setrange" 4 (1 1 1) [WRITE DENYOOM] "2.2.0"
         => data(setrange, Exact, "key offset value", "O(N) for N bytes of the value",
             "Writes over a part of a value, and returns its length.")
-        .access(RW | UPDATE);
+        .access(RW | UPDATE).padding(end_of_range);
 };
 
 fn incr(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -90,6 +91,10 @@ fn setrange(call: &mut Call<'_>) -> Result<(), Stop> {
         [] => call.reply.integer(call.key.string()?.map_or(0, <[u8]>::len)),
         bytes => write_at(call, Some(offset), bytes),
     }
+}
+
+fn end_of_range(args: Args<'_>) -> Option<usize> {
+    usize::try_from(parse_integer(args[2])?).ok()?.checked_add(args[3].len())
 }
 
 /// Writes bytes at an offset of the value, `None` for its end, and replies with the new length.

@@ -2,7 +2,7 @@
 //!
 //! `"name" arity (first last step) [FLAGS] "since" => data(…), served(…) or refused(…)`, then optional details.
 
-use super::data::{Access, DataCommand, OptionAccess};
+use super::data::{Access, DataCommand, OptionAccess, PaddedBytes};
 use super::refusals::Refusal;
 use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
 use crate::commands::Args;
@@ -117,13 +117,20 @@ impl Row {
         summary: &'static str,
     ) -> Self {
         let command = Command::of_data_row(self.name);
-        self.data = Some(DataCommand { handler, access, options: &[], classify: None, several: None });
+        self.data =
+            Some(DataCommand { handler, access, options: &[], classify: None, padded_bytes: None, several: None });
         self.served(command, Route::OneKey, syntax, complexity, summary).promise(access.promise())
     }
 
     /// Options that give a data command another access class.
     pub(in crate::commands) const fn options(mut self, options: &'static [OptionAccess]) -> Self {
         self.data.as_mut().expect("a data command").options = options;
+        self
+    }
+
+    /// A data command that pads a string up to an offset.
+    pub(in crate::commands) const fn padding(mut self, padded_bytes: PaddedBytes) -> Self {
+        self.data.as_mut().expect("a data command").padded_bytes = Some(padded_bytes);
         self
     }
 

@@ -42,6 +42,9 @@ impl Access {
 /// Options, any of which gives a command this access class.
 pub(crate) type OptionAccess = (&'static [&'static str], Access);
 
+/// The length to which a command pads its string; `None` if its arguments are invalid.
+pub(crate) type PaddedBytes = fn(Args<'_>) -> Option<usize>;
+
 /// A data command's handler and access class.
 #[derive(Debug)]
 pub(crate) struct DataCommand {
@@ -52,6 +55,8 @@ pub(crate) struct DataCommand {
     pub(super) options: &'static [OptionAccess],
     /// Computes the access class instead, for a command that contains other commands.
     pub(super) classify: Option<fn(Args<'_>) -> Access>,
+    /// For a command that pads a string up to an offset: see [`Row::padded_bytes`].
+    pub(super) padded_bytes: Option<PaddedBytes>,
     /// For the route [`super::Route::SeveralKeys`].
     pub(crate) several: Option<SeveralKeys>,
 }
@@ -66,6 +71,18 @@ impl Row {
             return Some(command.access);
         }
         Some(self.access_by_arguments(command, args))
+    }
+
+    /// Whether a short command may make a long value, as SETRANGE does.
+    #[inline(always)]
+    pub(crate) fn pads(&self) -> bool {
+        self.data.as_ref().is_some_and(|command| command.padded_bytes.is_some())
+    }
+
+    /// The length that such a command gives a shorter string. It is 0 for other commands, and for one that will get an error.
+    pub(crate) fn padded_bytes(&self, args: Args<'_>, value_bytes_max: usize) -> usize {
+        let bytes = self.data.as_ref().and_then(|command| command.padded_bytes?(args));
+        bytes.filter(|bytes| *bytes <= value_bytes_max).unwrap_or(0)
     }
 
     fn access_by_arguments(&self, command: &DataCommand, args: Args<'_>) -> Access {
@@ -125,6 +142,23 @@ mod tests {
         for (text, expected) in cases {
             let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
             assert_eq!(table::lookup(args[0]).unwrap().access_class(&args), Some(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_command_with_an_offset_tells_the_length_of_its_value() {
+        let cases = [
+            ("SETRANGE k 500 abc", 503),
+            ("SETRANGE k 1000 a", 0),
+            ("SETRANGE k -1 a", 0),
+            ("SETBIT k 800 1", 101),
+            ("BITFIELD k GET u8 #900 INCRBY u16 #10 1 SET u8 0 1", 22),
+            ("BITFIELD k SET u8", 0),
+            ("APPEND k abc", 0),
+        ];
+        for (text, bytes) in cases {
+            let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+            assert_eq!(table::lookup(args[0]).unwrap().padded_bytes(&args, 1000), bytes, "{text}");
         }
     }
 

@@ -30,6 +30,11 @@ pub trait Answers {
         bytes: &[u8],
     ) -> bool;
 
+    /// Whether a read need not run, because any reply to it will be replaced with an error. It still has to get one.
+    fn is_unwanted(&self, _to: ReplyTo) -> bool {
+        false
+    }
+
     /// Sends a complete reply.
     fn reply(&mut self, core: &mut Core, to: ReplyTo, reply: &[u8]) {
         self.answer(core, to, |_, out| {

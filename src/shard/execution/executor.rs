@@ -15,6 +15,7 @@ use annulus_net::resp::writer;
 use super::acceptors::has_majority;
 use super::batch::{Missing, run_handler};
 use super::key_queue::{Blocked, KeyQueues, Mode, Position, Waiting};
+use super::memory_waiters::reserve_padding;
 use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task};
 use super::task_queues::BatchState;
@@ -144,6 +145,7 @@ impl<D: Disk> Execution<D> {
                 self.queue_local(core, request, position, to, out)
             }
             _ if is_long(core, request) => self.queue_local(core, request, position, to, out),
+            _ if request.row.pads() && !reserve_padding(core, request, to) => self.hold_command(core, request, to),
             _ => self.begin_local(core, request, fetched, to, out),
         }
     }
@@ -350,6 +352,10 @@ impl<D: Disk> Execution<D> {
         while let Some(first) = self.queues.take_first(id) {
             let to = first.command.to;
             let fetched = fetched.take();
+            if answers.is_unwanted(to) {
+                answers.reply(core, to, &[]);
+                continue;
+            }
             let mut blocked = None;
             answers.answer(core, to, |core, out| {
                 let started =

@@ -1,5 +1,5 @@
-//! The commands that wait for working memory. A command reserves memory before it loads a large record, and while it fetches
-//! pages. The size of a reply is known only afterwards, so a run whose reply finds no room is discarded and repeated, unless
+//! The commands that wait for working memory. A command reserves memory before it loads or pads a large record, and while it
+//! fetches pages. The size of a reply is known only afterwards, so a run whose reply finds no room is discarded and repeated, unless
 //! it has changed its key.
 //!
 //! Invariant: a waiter holds neither memory nor a lock, and keeps its place among its connection's commands on its key.
@@ -39,6 +39,19 @@ impl CommitMode {
             Self::Quorum | Self::Deferred | Self::Paxos => 8,
         }
     }
+}
+
+/// The length of the string that a command is about to make from an offset, or 0.
+#[inline(always)]
+pub(super) fn padded_bytes(core: &Core, command: &Parked) -> usize {
+    if command.row.pads() { command.row.padded_bytes(&command.arguments(), core.value_bytes_max()) } else { 0 }
+}
+
+/// Reserves the memory for such a string on a standalone node. Returns false if the command has to wait.
+#[inline(never)]
+pub(super) fn reserve_padding(core: &mut Core, request: &Request<'_>, to: ReplyTo) -> bool {
+    let bytes = request.row.padded_bytes(request.args, core.value_bytes_max());
+    core.reservations.try_reserve(to, bytes, CommitMode::Local.record_copies())
 }
 
 fn place_of(to: ReplyTo) -> Place {
@@ -168,6 +181,7 @@ impl<D: Disk> Execution<D> {
             && command.row.command() == Some(Command::Exec)
             && unit::has_excerpts(command.row, &command.arguments());
         let bytes = self.record_bytes(core, &command.target().key).max(if combines { command.bytes() } else { 0 });
+        let bytes = bytes.max(padded_bytes(core, command));
         let to = command.to;
         let client = command.asker.client;
         core.reservations.try_reserve(to, bytes, mode.record_copies()) && core.reservations.try_renew(to)

@@ -66,6 +66,12 @@ impl Gathers {
         self.pending.get_mut(gather).limit_to(bytes);
     }
 
+    /// Whether a gather has failed because of that limit.
+    pub(in crate::shard) fn is_too_large(&self, gather: u32) -> bool {
+        let gather = self.pending.get(gather);
+        gather.bytes > gather.bytes_max
+    }
+
     /// Notes that the replies of a gather will be large.
     pub(super) fn expect_bytes(&mut self, gather: u32, bytes: usize) {
         self.pending.get_mut(gather).expected_bytes = bytes;

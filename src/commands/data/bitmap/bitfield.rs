@@ -123,10 +123,18 @@ impl FieldOperation {
     }
 }
 
+/// The length of the shortest value that holds all written fields; `None` if the operations only read.
+fn written_length(operations: &[FieldOperation]) -> Option<usize> {
+    operations.iter().filter(|operation| operation.is_write()).map(|write| write.field.end_byte()).max()
+}
+
+pub(super) fn end_of_writes(args: Args<'_>) -> Option<usize> {
+    written_length(&parse(args, u32::MAX as usize).ok()?)
+}
+
 pub(super) fn bitfield(call: &mut Call<'_>) -> Result<(), Stop> {
     let operations = parse(call.args, call.scope.value_bytes_max)?;
-    let writes = operations.iter().filter(|operation| operation.is_write());
-    let Some(length) = writes.map(|write| write.field.end_byte()).max() else { return read(call, &operations) };
+    let Some(length) = written_length(&operations) else { return read(call, &operations) };
     if length > call.scope.value_bytes_max {
         return Err(BAD_OFFSET.into());
     }

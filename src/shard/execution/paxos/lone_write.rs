@@ -29,6 +29,7 @@ use crate::commands::table::{Command, Route};
 use crate::shard::core::Core;
 use crate::shard::core::reservations::REPLY_COPIES;
 use crate::shard::execution::batch::run_handler;
+use crate::shard::execution::memory_waiters::padded_bytes;
 use crate::shard::execution::operations::{Purpose, WriteFacts};
 use crate::shard::execution::own_writes::{OwnWrites, Written};
 use crate::shard::execution::protocol_requests::{put_request, quorum};
@@ -81,6 +82,7 @@ fn is_lone(core: &Core, queue: &TaskQueue) -> bool {
     task.least_mode >= CommitMode::Quorum
         && !matches!(command.row.route, Route::Script)
         && command.row.command() != Some(Command::Exec)
+        && !core.reservations.is_large(padded_bytes(core, command))
         && !command.asker.tracking.is_set()
 }
 
