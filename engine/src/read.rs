@@ -103,6 +103,19 @@ impl ReadCaches {
 }
 
 impl<D: Disk> Engine<D> {
+    /// Empties the read caches, and frees their memory until [`Engine::resume_caches`]. Their capacity still counts against the
+    /// limit, so that no stored data takes their place.
+    pub fn suspend_caches(&mut self) {
+        self.caches.log.suspend();
+        self.caches.records.suspend();
+    }
+
+    /// Lets the suspended read caches fill again.
+    pub fn resume_caches(&mut self) {
+        self.caches.log.resume();
+        self.caches.records.resume();
+    }
+
     /// Looks up a key. Siblings are resolved as by [`crate::format::record::RecordRef::shown`]; if that yields nothing,
     /// the key is absent.
     #[inline]

@@ -12,6 +12,8 @@ use super::table::{Group, Route, Row, flag};
 const REQUEST_COPIES: usize = 3;
 /// The copies of a value that is written, with those in edits, its record, the log's buffers and the messages to the replicas.
 pub(crate) const VALUE_COPIES: usize = 8;
+/// The elements that a write names are also in its undo log.
+const EDIT_COPIES: usize = REQUEST_COPIES + 1;
 const ARGUMENT_BYTES: usize = 128;
 /// A command that holds all its keys at once takes so much for each, and so many copies of its name.
 const KEY_BYTES: usize = 1 << 10;
@@ -25,6 +27,12 @@ fn stores_arguments(row: &Row) -> bool {
     matches!(row.route, Route::OneKey | Route::Protocol) && row.has(flag::DENYOOM) && row.group != Group::Hyperloglog
 }
 
+/// Whether a command changes a collection, whose elements its arguments may name.
+fn edits_elements(row: &Row) -> bool {
+    let has_elements = matches!(row.group, Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Stream);
+    has_elements && row.route == Route::OneKey && row.writes()
+}
+
 /// The estimate for a request that was not checked yet. A write that would add more than `written_bytes_max` is refused before it
 /// copies them.
 pub(crate) fn estimate(row: &Row, args: Args<'_>, written_bytes_max: usize) -> usize {
@@ -32,9 +40,10 @@ pub(crate) fn estimate(row: &Row, args: Args<'_>, written_bytes_max: usize) -> u
     if let Route::Gather(_) = row.route {
         return WINDOWED_COPIES * length + WINDOWED_ARGUMENT_BYTES * args.len();
     }
-    let mut bytes = REQUEST_COPIES * length;
+    let copies = if edits_elements(row) { EDIT_COPIES } else { REQUEST_COPIES };
+    let mut bytes = copies * length;
     if stores_arguments(row) {
-        bytes = bytes.max(VALUE_COPIES * length.min(written_bytes_max));
+        bytes += (VALUE_COPIES - copies) * length.min(written_bytes_max);
     } else if row.check_arity(args.len()) {
         for (at, _) in row.key_accesses(args) {
             bytes += KEY_BYTES + (NAME_COPIES - REQUEST_COPIES) * args[at].len();
@@ -58,6 +67,7 @@ mod tests {
         };
         assert!(fits(b"sadd", 1_000_000, 7) && fits(b"rpush", 100_000, 160) && fits(b"pfadd", 500_000, 36));
         assert!(fits(b"mset", 1 << 20, 60) && fits(b"sunion", 140_000, 16));
-        assert!(!fits(b"sunion", 1 << 20, 16));
+        assert!(fits(b"hdel", 1_000_000, 16));
+        assert!(!fits(b"sunion", 1 << 20, 16) && !fits(b"hdel", 4, 14 << 20));
     }
 }

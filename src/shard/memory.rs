@@ -4,6 +4,7 @@ use annulus_engine::Disk;
 
 use super::Shard;
 use super::core::reservations::REPLY_COPIES;
+use super::execution::cache_loan;
 use crate::node::telemetry::metrics::Metric;
 
 impl<D: Disk> Shard<D> {
@@ -11,6 +12,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn count_memory(&mut self) {
         let Self { core, clients, routing, execution, event_ids, .. } = self;
         event_ids.age(core.now_us());
+        cache_loan::end_if_due(core, execution);
         let cores = usize::from(core.map.cores());
         clients.note_input_counted();
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
@@ -60,6 +62,7 @@ impl<D: Disk> Shard<D> {
         if self.clients.has_uncounted_input() {
             self.count_memory();
         }
+        cache_loan::lend_if_needed(&mut self.core, &mut self.execution, 0);
         let reservations = &mut self.core.reservations;
         reservations.end_burst();
         // Small replies cause no write to the shared counter.
@@ -85,5 +88,12 @@ impl<D: Disk> Shard<D> {
         self.core.node.memory_budget.set_capacity(bytes);
         self.core.reservations.large_bytes = large_bytes;
         self.execution.replication.limit_large_reads(bytes, large_bytes);
+    }
+
+    /// Makes the requests with more than `arguments_max` arguments large, and gives them a budget of so many bytes.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn limit_large_requests(&mut self, bytes: usize, arguments_max: usize) {
+        self.core.node.memory_budget.set_request_capacity(bytes);
+        self.core.reservations.small_arguments_max = arguments_max;
     }
 }

@@ -6,6 +6,7 @@ use annulus_engine::Disk;
 use annulus_net::ring::ConnectionId;
 
 use super::Shard;
+use super::execution::cache_loan;
 use super::execution::request::Request;
 use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
@@ -13,6 +14,7 @@ use super::links::relay::Relayed;
 use super::routing::flow_control;
 use super::routing::mesh::CoreMessage;
 use crate::commands::consistency::ClientOptions;
+use crate::commands::request_memory::VALUE_COPIES;
 use crate::commands::table::Route;
 use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
@@ -25,7 +27,12 @@ impl<D: Disk> Shard<D> {
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
             Channel::Data if core.cluster.is_standalone() && execution.local.is_closing => {}
-            Channel::Data => gathered.push(core, execution, peer.node, bytes),
+            Channel::Data => {
+                if core.reservations.is_large(bytes.len()) {
+                    cache_loan::lend_if_needed(core, execution, VALUE_COPIES * bytes.len());
+                }
+                gathered.push(core, execution, peer.node, bytes);
+            }
             Channel::Trace => core.tracer.on_frame(bytes, core.now.steady_ns / 1000),
             Channel::Control => match referral(bytes) {
                 Some(host) => core.node.health.note_sentinel_client(host),

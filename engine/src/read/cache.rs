@@ -48,7 +48,7 @@ impl Weighter<KeyedHash, Rc<[u8]>> for Weigh {
 
 /// A byte-bounded cache of encoded records, by keyed hash.
 pub(crate) struct Cache {
-    /// Empty when the capacity is too small for anything: the cache is off.
+    /// Empty while the cache is off: it is suspended, or its capacity is too small for anything.
     parts: Vec<CacheShard>,
     capacity_bytes: usize,
     hits: u64,
@@ -126,6 +126,18 @@ impl Cache {
 
     /// Drops everything and frees the memory; the counters are kept.
     pub(crate) fn clear(&mut self) {
+        if !self.parts.is_empty() {
+            self.resume();
+        }
+    }
+
+    /// Drops everything, and keeps no record until the cache is resumed.
+    pub(crate) fn suspend(&mut self) {
+        self.parts = Vec::new();
+    }
+
+    /// Begins again without records.
+    pub(crate) fn resume(&mut self) {
         self.parts = Cache::build(self.capacity_bytes);
     }
 

@@ -14,7 +14,11 @@ const NOWHERE: u64 = u64::MAX;
 /// The ring buffer. Positions count every byte ever written, so stale ones can be detected.
 #[derive(Debug)]
 pub(crate) struct LogCache {
+    /// It is empty while the cache is suspended.
     arena: Vec<u8>,
+    capacity_bytes: usize,
+    /// The first position of this arena.
+    start: u64,
     head: u64,
 }
 
@@ -27,7 +31,19 @@ pub(crate) struct CachedBlocks {
 impl LogCache {
     /// An arena of `capacity_bytes`; 0 caches nothing. Pages are committed when first written.
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        Self { arena: vec![0; capacity_bytes], head: 0 }
+        Self { arena: vec![0; capacity_bytes], capacity_bytes, start: 0, head: 0 }
+    }
+
+    /// Frees the arena. The cache declines all frames until it is resumed.
+    pub(crate) fn suspend(&mut self) {
+        self.arena = Vec::new();
+        // This makes all positions stale.
+        self.head += self.capacity_bytes as u64 + 1;
+        self.start = self.head;
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.arena = vec![0; self.capacity_bytes];
     }
 
     /// Caches the records of the frame at `frame_offset` of a segment of `segment_bytes`; returns `false` if it
@@ -74,12 +90,12 @@ impl LogCache {
 
     /// Bytes of the arena.
     pub(crate) fn capacity_bytes(&self) -> usize {
-        self.arena.len()
+        self.capacity_bytes
     }
 
     /// Bytes of the arena that were ever written.
     pub(crate) fn used_bytes(&self) -> usize {
-        usize::try_from(self.head).map_or(self.arena.len(), |head| head.min(self.arena.len()))
+        usize::try_from(self.head - self.start).unwrap_or(usize::MAX).min(self.arena.len())
     }
 }
 
@@ -126,6 +142,20 @@ mod tests {
         }
         assert!(oldest > 20, "old frames went");
         assert!(log_cache.bytes(&blocks, 500 * 4096).is_none());
+    }
+
+    #[test]
+    fn a_suspended_cache_forgets_all_and_begins_again_empty() {
+        let mut log_cache = LogCache::new(64 << 10);
+        let mut blocks = CachedBlocks::default();
+        assert!(log_cache.keep(&[1; 100], 0, 1 << 20, &mut blocks));
+        log_cache.suspend();
+        assert!(log_cache.bytes(&blocks, 100).is_none() && !log_cache.keep(&[2; 100], 4096, 1 << 20, &mut blocks));
+        log_cache.resume();
+        assert_eq!((log_cache.used_bytes(), log_cache.capacity_bytes()), (0, 64 << 10));
+        assert!(log_cache.keep(&[3; 100], 8192, 1 << 20, &mut blocks));
+        let first_bytes = [100, 4196, 8292].map(|offset| log_cache.bytes(&blocks, offset).map(|(bytes, _)| bytes[0]));
+        assert_eq!(first_bytes, [None, None, Some(3)]);
     }
 
     #[test]

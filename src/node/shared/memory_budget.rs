@@ -25,6 +25,8 @@ const FLOOR_SHARE: usize = 32;
 const FLOOR_BYTES_MIN: usize = 16 << 20;
 /// One command may take this much under any `memory-limit`.
 const COMMAND_BYTES_MIN: usize = 192 << 20;
+/// Commands get the memory of the read caches if they exceed their budgets by this share of it.
+const CACHE_SHARE: usize = 4;
 /// Requests up to this share of the capacity overtake the waiters.
 const SMALL_SHARE: usize = 64;
 /// After this time the first waiter no longer waits for running commands, which may themselves wait for another node.
@@ -129,6 +131,7 @@ pub(crate) struct MemoryBudget {
     limit_bytes: AtomicUsize,
     floor_bytes: AtomicUsize,
     command_bytes_max: usize,
+    cache_bytes: AtomicUsize,
     /// All other memory that counts against the limit.
     pub(crate) stored: Sum,
     /// The part of `stored` that multi-key commands hold while they wait for their other keys.
@@ -174,6 +177,7 @@ impl MemoryBudget {
             limit_bytes: limit_bytes.into(),
             floor_bytes: (limit_bytes / FLOOR_SHARE).max(FLOOR_BYTES_MIN).into(),
             command_bytes_max: limit_bytes.saturating_sub(cache_bytes).max(COMMAND_BYTES_MIN),
+            cache_bytes: cache_bytes.into(),
             stored: Sum::default(),
             gathered: Sum::default(),
             unread: Sum::default(),
@@ -190,6 +194,13 @@ impl MemoryBudget {
     pub(crate) fn set_capacity(&self, bytes: usize) {
         self.limit_bytes.store(0, Relaxed);
         self.floor_bytes.store(bytes, Relaxed);
+    }
+
+    /// Also lets commands take the memory of the caches as soon as they exceed a budget.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn set_request_capacity(&self, bytes: usize) {
+        self.requests.set_capacity(bytes);
+        self.cache_bytes.store(0, Relaxed);
     }
 
     /// Half of the free memory. The other half keeps room for writes.
@@ -211,6 +222,18 @@ impl MemoryBudget {
     #[cfg(feature = "testing")]
     pub(crate) fn accounted_bytes(&self) -> usize {
         self.stored.total() + self.requests.reserved_bytes() + self.unread.total() + self.reserved.total()
+    }
+
+    /// Whether the running commands are so far beyond their budgets that they need the memory of the read caches. The writes of
+    /// other nodes reserve nothing, so a replica adds their `unreserved_bytes`.
+    #[inline]
+    pub(crate) fn needs_cache_memory(&self, unreserved_bytes: usize) -> bool {
+        let request_bytes = self.requests.reserved_bytes() + unreserved_bytes;
+        let working_bytes = self.reserved_bytes() + self.gathered.total();
+        request_bytes + working_bytes > 0
+            && request_bytes.saturating_sub(self.requests.capacity_bytes())
+                + working_bytes.saturating_sub(self.capacity())
+                > self.cache_bytes.load(Relaxed) / CACHE_SHARE
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
@@ -410,6 +433,18 @@ mod tests {
             budget.stored.update(&mut share, stored * MIB);
             assert_eq!(budget.capacity(), capacity * MIB);
         }
+    }
+
+    #[test]
+    fn only_commands_far_beyond_their_budgets_need_the_cache_memory() {
+        let budget = MemoryBudget::new(256 * MIB, 64 * MIB);
+        budget.stored.update(&mut 0, 300 * MIB);
+        assert!(!budget.needs_cache_memory(0), "a full node keeps its caches");
+        assert_eq!([80, 81].map(|mib| budget.needs_cache_memory(mib * MIB)), [false, true]);
+        let _request = budget.requests.enqueue(72 * MIB, 0);
+        assert!(!budget.needs_cache_memory(0));
+        let _values = reserve(&budget, 25 * MIB).unwrap();
+        assert!(budget.needs_cache_memory(0));
     }
 
     #[test]

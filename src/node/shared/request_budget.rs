@@ -37,7 +37,7 @@ struct Queue {
 
 #[derive(Debug)]
 pub(crate) struct RequestBudget {
-    capacity_bytes: usize,
+    capacity_bytes: AtomicUsize,
     /// It changes only while the queue is locked.
     reserved_bytes: AtomicUsize,
     /// The elements of answered requests that checkpoints have yet to store in pages.
@@ -50,7 +50,7 @@ pub(crate) struct RequestBudget {
 impl RequestBudget {
     pub(crate) fn new(memory_limit_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
-            capacity_bytes: (memory_limit_bytes / CAPACITY_SHARE).max(CAPACITY_BYTES_MIN),
+            capacity_bytes: (memory_limit_bytes / CAPACITY_SHARE).max(CAPACITY_BYTES_MIN).into(),
             reserved_bytes: AtomicUsize::new(0),
             backlog: Sum::default(),
             admitted_below: AtomicU64::new(0),
@@ -63,7 +63,13 @@ impl RequestBudget {
     }
 
     pub(crate) fn capacity_bytes(&self) -> usize {
-        self.capacity_bytes
+        self.capacity_bytes.load(Relaxed)
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn set_capacity(&self, bytes: usize) {
+        assert_eq!(self.queue().weight, 0, "the weight of a request depends on the capacity");
+        self.capacity_bytes.store(bytes, Relaxed);
     }
 
     pub(crate) fn reserved_bytes(&self) -> usize {
@@ -98,13 +104,13 @@ impl RequestBudget {
 
     /// The part of the capacity that a request takes. The largest ones exceed it, one at a time.
     fn weight_of(&self, bytes: usize) -> usize {
-        bytes.min(self.capacity_bytes - self.capacity_bytes / SPARE_SHARE)
+        bytes.min(self.capacity_bytes() - self.capacity_bytes() / SPARE_SHARE)
     }
 
     fn has_room_for(&self, waiter: &Waiter, admitted_weight: usize, now_us: u64) -> bool {
         let is_overdue = now_us >= waiter.since_us + OVERDUE_US;
         let backlog_bytes = if is_overdue { 0 } else { self.backlog.total() };
-        admitted_weight + backlog_bytes + self.weight_of(waiter.bytes) <= self.capacity_bytes
+        admitted_weight + backlog_bytes + self.weight_of(waiter.bytes) <= self.capacity_bytes()
     }
 }
 

@@ -25,7 +25,6 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{Reply, ReplyTo};
 use crate::shard::routing::dispatch::{Dispatch, Known};
-use crate::shard::routing::large_requests::is_large;
 
 /// Maximum number of commands that are parsed ahead.
 const COMMANDS_MAX: usize = 16;
@@ -209,13 +208,9 @@ pub fn run<D: Disk>(
 /// reason if the command has to wait.
 #[inline(always)]
 fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
-    let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
+    let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args, known.raw) };
     *left -= 1;
-    let blocked = if is_large(args, known.raw) {
-        dispatch.run_large(args, known.raw)
-    } else {
-        dispatch.run_in_order(args, known)
-    };
+    let blocked = dispatch.admit_and_run(args, known);
     if !dispatch.core.has_time_for_input() {
         dispatch.requester.allowance = Allowance::Commands(0);
     }

@@ -13,6 +13,7 @@ use crate::shard::execution::request::ReplyTo;
 /// A reply is copied on its way to the client's buffer.
 pub(in crate::shard) const REPLY_COPIES: usize = 2;
 
+const SMALL_ARGUMENTS_MAX: usize = 1024;
 /// A value counts towards a burst if it has at least the large size divided by this number, which is 1 KiB.
 const MEDIUM_SHARE: usize = 32;
 /// Once a pipeline or an MGET has asked for this many times the large size, which is 256 KiB, each further value that
@@ -45,6 +46,8 @@ pub(in crate::shard) struct Reservations {
     core: u16,
     /// Smaller values and replies need a reservation only in a burst.
     pub(in crate::shard) large_bytes: usize,
+    /// A request with more arguments is large: see `routing::large_requests`.
+    pub(in crate::shard) small_arguments_max: usize,
     burst: Burst,
     commands: BTreeMap<CommandId, CommandMemory>,
     /// The tickets of the waiters that are not yet in the budget's queue.
@@ -63,6 +66,7 @@ impl Reservations {
             budget: Arc::clone(budget),
             core,
             large_bytes: limits::LARGE_VALUE_BYTES,
+            small_arguments_max: SMALL_ARGUMENTS_MAX,
             burst: Burst::default(),
             commands: BTreeMap::new(),
             held: Vec::new(),

@@ -14,16 +14,16 @@ use crate::commands::{Args, request_memory};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::clients::session::Blocked;
 use crate::shard::core::Core;
+use crate::shard::execution::cache_loan;
 
-/// A request is large if it has more arguments or more bytes.
-const SMALL_ARGUMENTS_MAX: usize = 1024;
+/// A request with more bytes is large, and so is one with many arguments.
 const SMALL_BYTES_MAX: usize = 128 << 10;
 /// The room for the key and the options beside the longest value.
 const OPTION_BYTES_MAX: usize = 1 << 20;
 
 #[inline(always)]
-pub(in crate::shard) fn is_large(args: Args<'_>, raw: Option<&[u8]>) -> bool {
-    args.len() > SMALL_ARGUMENTS_MAX || raw.is_some_and(|raw| raw.len() > SMALL_BYTES_MAX)
+fn is_large(core: &Core, args: Args<'_>, raw: Option<&[u8]>) -> bool {
+    args.len() > core.reservations.small_arguments_max || raw.is_some_and(|raw| raw.len() > SMALL_BYTES_MAX)
 }
 
 /// The most bytes of a request that one write adds to its key.
@@ -37,9 +37,18 @@ fn request_bytes_max(core: &Core) -> usize {
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// As [`Dispatch::run_in_order`], for a large request.
+    /// As [`Dispatch::run_in_order`], but a large request is admitted first.
+    #[inline(always)]
+    pub(in crate::shard) fn admit_and_run(&mut self, args: Args<'_>, known: Known<'_>) -> Blocked {
+        if is_large(self.core, args, known.raw) {
+            self.run_large(args, known.raw)
+        } else {
+            self.run_in_order(args, known)
+        }
+    }
+
     #[cold]
-    pub(in crate::shard) fn run_large(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Blocked {
+    fn run_large(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Blocked {
         let known = Known { raw, ..Known::default() };
         let earlier = self.requester.reservation.take();
         let Ok(row) = table::resolve(args[0], args.get(1).copied()) else { return self.run_in_order(args, known) };
@@ -63,6 +72,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         #[cfg(feature = "testing")]
         crate::node::telemetry::peaks::note_accounted(budget.accounted_bytes());
+        cache_loan::lend_if_needed(self.core, self.execution, 0);
         let slot = self.requester.replies.next_slot();
         let blocked = self.run_in_order(args, known);
         match blocked {

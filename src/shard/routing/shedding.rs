@@ -16,13 +16,13 @@ const OVERLOADED: &[u8] = b"-BUSY the node is overloaded; nothing was done: send
 impl<D: Disk> Dispatch<'_, D> {
     /// Refuses the client's next command, or runs it if it is exempt. A refusal waits for no earlier command, and does
     /// not count as a write for WAIT.
-    pub(crate) fn shed(&mut self, args: Args<'_>) -> Blocked {
-        // The command may have been admitted as a large request while it waited. No later one may inherit that.
-        self.requester.reservation = None;
+    pub(crate) fn shed(&mut self, args: Args<'_>, raw: Option<&[u8]>) -> Blocked {
         let row = table::resolve(args[0], args.get(1).copied()).ok();
         let Some(row) = row.filter(|row| self.is_sheddable(row)) else {
-            return self.run_in_order(args, Known { row, ..Known::default() });
+            return self.admit_and_run(args, Known { row, raw, ..Known::default() });
         };
+        // The command may have been admitted as a large request while it waited. No later one may inherit that.
+        self.requester.reservation = None;
         let client = &mut self.requester.client;
         if client.is_exempt_from_shedding() {
             return Blocked::Busy;

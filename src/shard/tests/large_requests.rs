@@ -1,8 +1,10 @@
 //! Large requests reserve their memory before they run, and none holds the core for all its work.
 
 use super::*;
+use crate::node::shared::memory_budget::Reservation;
 use crate::node::shared::request_budget::RequestReservation;
 use crate::node::telemetry::metrics::Metric;
+use crate::shard::clients::session::Blocked;
 use crate::shard::routing::dispatch::Dispatch;
 
 /// Stands for large requests that are in flight elsewhere.
@@ -98,8 +100,82 @@ fn a_shed_request_gives_its_reservation_back() {
     let Shard { core, clients, routing, execution, links, .. } = &mut cluster.cores[0].shard;
     let requester = &mut clients.session(0).requester;
     requester.reservation = Some(reservation);
-    Dispatch { core, routing, execution, links, requester }.shed(&[b"RPUSH", b"a", b"x"]);
+    Dispatch { core, routing, execution, links, requester }.shed(&[b"RPUSH", b"a", b"x"], None);
     assert_eq!(reserved_bytes(&cluster), 0);
+}
+
+#[test]
+fn a_large_request_that_is_exempt_from_shedding_waits_for_memory() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    cluster.connect(0);
+    let _others = take_whole_budget(&cluster);
+    let Shard { core, clients, routing, execution, links, .. } = &mut cluster.cores[0].shard;
+    let requester = &mut clients.session(0).requester;
+    let blocked = Dispatch { core, routing, execution, links, requester }.shed(&[&b"SUBSCRIBE"[..]; 2000], None);
+    assert_eq!(blocked, Blocked::Memory);
+}
+
+#[test]
+fn a_request_beyond_its_budget_borrows_the_memory_of_the_caches_for_a_time() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    cluster.cores[0].shard.limit_large_requests(100 << 10, 1024);
+    let client = cluster.connect(0);
+    let disk_reads = |cluster: &mut Cluster| {
+        let count = |cluster: &Cluster| cluster.cores[0].shard.execution.engine().statistics().counts.disk_reads;
+        let before = count(cluster);
+        cluster.expect(client, "GET k", &["$1|v|"]);
+        count(cluster) - before
+    };
+    cluster.expect(client, "SET k v", &["+OK|"]);
+    assert_eq!(disk_reads(&mut cluster), 0);
+    cluster.expect(client, &large_push("a"), &[":2000|"]);
+    assert_eq!([disk_reads(&mut cluster), disk_reads(&mut cluster)], [1, 1]);
+    cluster.turns(0, 1500);
+    assert_eq!([disk_reads(&mut cluster), disk_reads(&mut cluster)], [1, 0]);
+    assert_eq!(cluster.cores[0].shard.core.counts.get(Metric::CacheSuspensions), 1);
+}
+
+#[test]
+fn a_command_may_name_a_collection_again_but_not_without_end() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.expect(client, &format!("SADD a{}; SINTERCARD 3 a a a", names(4096)), &[":4096|", ":4096|"]);
+    let keys = " a".repeat(4098);
+    cluster.expect(client, &format!("SINTERCARD 4098{keys}; SUNIONSTORE b{keys}"), &[":4096|", ":4096|"]);
+    cluster.expect(client, &format!("SDIFF{keys}; SDIFFSTORE c a none none"), &["*0|", ":4096|"]);
+    let refusal = "-ERR the repeated keys exceed 16777216 elements: name each key once|";
+    cluster.expect(client, &format!("ZUNION 4098{keys}; ZINTERSTORE b 4098{keys}"), &[refusal, refusal]);
+}
+
+#[test]
+fn a_short_command_reserves_the_memory_of_the_value_that_it_pads() {
+    for command in ["SETRANGE k 100000 x", "SETBIT k 800000 1", "BITFIELD k SET u8 #100000 1"] {
+        let mut cluster = Cluster::new(1, 1 << 20);
+        let client = cluster.connect(0);
+        let budget = Arc::clone(&cluster.node.memory_budget);
+        budget.set_capacity(256 << 10);
+        let mut other = Reservation::empty(&budget);
+        other.set(256 << 10);
+        cluster.say(client, &format!("{command}; STRLEN k"));
+        cluster.turns(0, 20);
+        assert!(cluster.replies(client).is_empty() && budget.has_waiters(), "{command}");
+        drop(other);
+        cluster.settle();
+        assert_eq!(cluster.replies(client)[1], ":100001|");
+        assert_eq!(budget.reserved_bytes(), 0);
+    }
+}
+
+#[test]
+fn an_mget_that_cannot_fit_stops_reading() {
+    let mut cluster = Cluster::new(1, 0);
+    let client = cluster.connect(0);
+    cluster.expect(client, "SETRANGE k 199999 x", &[":200000|"]);
+    cluster.node.memory_budget.set_capacity(1 << 20);
+    let replies = cluster.ask(client, &format!("MGET{}; STRLEN k", " k".repeat(4000)));
+    assert_eq!(replies, ["-ERR the values of these keys do not fit into memory-limit: name fewer keys|", ":200000|"]);
+    let fitting = cluster.node.memory_budget.command_bytes_max() as u64 / 2 / 200_000;
+    assert!(cluster.cores[0].shard.core.hits < fitting + 100, "{} values were read", cluster.cores[0].shard.core.hits);
 }
 
 #[test]

@@ -267,6 +267,7 @@ metrics! {
     Gauge ReservedMemoryBytes "reserved_memory_bytes" "Memory that large requests and running commands have reserved, on core 0";
     Gauge MemoryWaiters "memory_waiters" "Commands and long requests that wait for memory";
     Counter MemoryWaits "memory_waits" "Times that a command waited for memory";
+    Counter CacheSuspensions "cache_suspensions" "Times that the read cache was emptied, because very large commands needed its memory";
     Gauge LongRedoLogs "long_redo_logs" "Large collections with a long redo log, of which this node is the first replica";
     Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
 }

@@ -545,6 +545,9 @@ impl World {
             }
             if let Some(memory) = self.working_memory {
                 shard.limit_working_memory(memory.capacity_bytes, memory.large_bytes);
+                if let Some(arguments_max) = memory.small_arguments_max {
+                    shard.limit_large_requests(memory.capacity_bytes, arguments_max);
+                }
             }
             if let Some(siblings_max) = self.carts.siblings_max {
                 shard.limit_siblings(siblings_max);

@@ -10,6 +10,8 @@ pub(super) struct WorkingMemory {
     pub capacity_bytes: usize,
     /// Values from this size on need a reservation.
     pub large_bytes: usize,
+    /// Requests with more arguments are large. They get a second budget of the same capacity.
+    pub small_arguments_max: Option<usize>,
 }
 
 impl WorkingMemory {
@@ -18,6 +20,7 @@ impl WorkingMemory {
         random.one_in(6).then(|| Self {
             capacity_bytes: *random.pick(&[2 << 10, 8 << 10, 32 << 10]),
             large_bytes: *random.pick(&[8, 64, 256]),
+            small_arguments_max: *random.pick(&[None, None, Some(2), Some(3)]),
         })
     }
 }

@@ -23,7 +23,7 @@ fn slow_cluster(nodes: usize, large_bytes: usize) -> (World, [Client; 8]) {
 fn cluster_of(shape: Shape, large_bytes: usize) -> (World, [Client; 8]) {
     let mut world = World::scripted(shape);
     world.machines.iter_mut().for_each(|machine| machine.cores = 2);
-    world.working_memory = Some(WorkingMemory { capacity_bytes: 1024, large_bytes });
+    world.working_memory = Some(WorkingMemory { capacity_bytes: 1024, large_bytes, small_arguments_max: None });
     world.found().unwrap();
     let clients = std::array::from_fn(|number| world.client(0, number as u16 % 2));
     (world, clients)
