@@ -54,6 +54,7 @@ impl Outcome {
                 worst.heap_bytes = peaks.heap_bytes;
                 worst.accounted_bytes = peaks.accounted_bytes;
             }
+            worst.live_bytes = worst.live_bytes.max(peaks.live_bytes);
             worst.resident_bytes = worst.resident_bytes.max(peaks.resident_bytes);
             worst.work_ns = worst.work_ns.max(peaks.work_ns);
             worst.cpu_ns = worst.cpu_ns.max(peaks.cpu_ns);
@@ -67,7 +68,10 @@ impl Outcome {
             let lacks_memory = error.starts_with("OOM");
             let is_timeout = crate::has_load_symptom(&format!("-{error}"));
             // One command may be too large ever to fit. Those of a pipeline fit, because their data goes to the disk.
-            if lacks_memory && case.shape.is_pipeline() || is_timeout || nodes::is_missing_reply(&error) {
+            // Only watched keys stay in memory.
+            let has_many_watches = case.form.row.name == "watch" && error.starts_with("OOM open transactions");
+            let must_fit = case.shape.is_pipeline() && !has_many_watches;
+            if lacks_memory && must_fit || is_timeout || nodes::is_missing_reply(&error) {
                 self.failure = Some(error);
             } else if lacks_memory || vocabulary::is_limit_error(&error) {
                 self.refusal = Some(error);
@@ -92,17 +96,18 @@ impl Outcome {
         Bound::ALL.into_iter().filter(is_exceeded).collect()
     }
 
-    pub(super) const HEADING: &str = "share  heap MiB  accounted  resident   work ms    CPU ms";
+    pub(super) const HEADING: &str = "share  heap MiB  accounted      live  resident   work ms    CPU ms";
 
     /// A row of the table with [`Outcome::HEADING`]. It ends with the first mistake, or else the failure, or else the refusal.
     pub(super) fn figures(&self) -> String {
-        let Peaks { heap_bytes, accounted_bytes, resident_bytes, work_ns, cpu_ns } = self.peaks;
-        let [heap, accounted, resident] =
-            [heap_bytes, accounted_bytes, resident_bytes].map(|bytes| bytes as f64 / MIB as f64);
+        let Peaks { heap_bytes, accounted_bytes, live_bytes, resident_bytes, work_ns, cpu_ns } = self.peaks;
+        let [heap, accounted, live, resident] =
+            [heap_bytes, accounted_bytes, live_bytes, resident_bytes].map(|bytes| bytes as f64 / MIB as f64);
         let [work, cpu] = [work_ns, cpu_ns].map(|nanoseconds| nanoseconds as f64 / 1e6);
         let error = self.mistakes.first().or(self.failure.as_ref()).or(self.refusal.as_ref());
         let error = error.map_or("", String::as_str);
-        format!("{:>5} {heap:9.1} {accounted:10.1} {resident:9.0} {work:9.1} {cpu:9.1}  {error:.100}", self.share)
+        let memory = format!("{heap:9.1} {accounted:10.1} {live:9.0} {resident:9.0}");
+        format!("{:>5} {memory} {work:9.1} {cpu:9.1}  {error:.100}", self.share)
     }
 }
 

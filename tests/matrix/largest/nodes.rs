@@ -44,6 +44,8 @@ pub(super) struct Peaks {
     pub(super) heap_bytes: usize,
     /// The same for the memory that the node accounts for.
     pub(super) accounted_bytes: usize,
+    /// The peak of the whole heap. What is resident beyond it belongs to the allocator.
+    pub(super) live_bytes: usize,
     pub(super) resident_bytes: usize,
     /// The most counted work of an iteration.
     pub(super) work_ns: u64,
@@ -242,6 +244,7 @@ fn peaks(client: &mut Client, node: &Node) -> Peaks {
     Peaks {
         heap_bytes: growth("heap"),
         accounted_bytes: growth("accounted"),
+        live_bytes: figures.get("heap_peak_bytes") as usize,
         resident_bytes: status_bytes(node, "VmHWM:").saturating_sub(status_bytes(node, "RssFile:")),
         work_ns: figures.get("iteration_work_ns"),
         cpu_ns: figures.get("iteration_cpu_ns"),

@@ -16,6 +16,8 @@ const OPTION_ARGUMENTS: usize = 32;
 const OPTION_BYTES: usize = 512;
 /// The commands in a pipeline of slow ones.
 const SHORT_DEPTH: usize = 8;
+/// So many commands of a bulk load have the largest offset. Each is short, and makes the longest value.
+const PADDED_KEYS: usize = 40;
 /// The numbers of absent keys and of new names begin here.
 const FIRST_NEW: usize = 10_000_000;
 
@@ -122,6 +124,9 @@ impl<'a> Request<'a> {
         let mut out = Encoder::default();
         let row = self.case.form.row;
         let depth = if vocabulary::is_slow(row) { SHORT_DEPTH } else { self.scale.depth };
+        // Each of their commands adds a pattern or a prefix, of which a connection may have fewer than the full depth.
+        let is_too_deep = matches!(row.name, "psubscribe" | "client|tracking") && self.share > self.scale.batch;
+        let depth = if is_too_deep { depth / 2 } else { depth };
         let commands = if self.case.shape.is_pipeline() { depth } else { 1 };
         for command in 0..commands {
             self.write_before(&mut out, command);
@@ -209,7 +214,8 @@ impl<'a> Request<'a> {
             Value::Longitude => out.word(&stored::longitude(element).to_string()),
             Value::Latitude => out.word(&stored::latitude(element).to_string()),
             Value::Offset(units) => {
-                let end = if shape.is_pipeline() { scale.command_bytes / scale.depth } else { scale.value_bytes(1) };
+                let pads_most = !shape.is_pipeline() || scale.is_full && shape == Shape::Load && serial < PADDED_KEYS;
+                let end = if pads_most { scale.value_bytes(1) } else { scale.command_bytes / scale.depth };
                 out.number(units * (end / share).saturating_sub(SHORT_BYTES));
             }
             Value::Source(source) => out.padded(format!("{source} --{serial}").as_bytes(), b'x', bytes),
