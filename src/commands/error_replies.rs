@@ -67,7 +67,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "OOM open transactions",
-        why: "the commands that wait for EXEC take too much memory",
+        why: "the commands that wait for EXEC, and the watched keys, take too much memory",
         remedy: "send smaller transactions, or raise `memory-limit`",
     },
     ErrorReply {
