@@ -19,6 +19,8 @@ const TOO_LARGE: &[u8] = b"-ERR the values of these keys do not fit into memory-
 /// The error of a command that wrote some keys and was refused for others. The reason is appended.
 const HALF_DONE: &[u8] =
     b"-INDOUBT some keys of this command were written, others were refused: read before retrying. Refused with: ";
+/// The buffer for the values of an MGET is larger than they are by this share.
+const SPARE_SHARE: usize = 16;
 
 /// One command in parts.
 #[derive(Debug)]
@@ -214,7 +216,8 @@ impl Gather {
             Kind::AllOk => writer::simple(out, "OK"),
             Kind::Positions => {
                 writer::array_header(out, self.parts.len());
-                out.reserve(self.bytes);
+                // Without room to spare, the next short reply would double a long buffer.
+                out.reserve(self.bytes + self.bytes / SPARE_SHARE);
                 parts().for_each(|part| out.extend_from_slice(part));
             }
             Kind::Concat => {
