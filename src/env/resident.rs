@@ -3,19 +3,19 @@
 //! * The allocator keeps freed memory for a second, or until it next runs. Near the limit it has to return that at once.
 //! * Transparent huge pages save CPU on a large index, but make each sparsely used buffer resident as a whole. So they are off
 //!   while the process is small, and again near the limit, where they would fill the holes that the allocator has returned.
-//!   The allocator never returns a hole that was filled earlier, so under a low limit they stay off.
 
 #![allow(unsafe_code)] // SAFETY: each item below says why it is sound.
 
 mod mappings;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_long;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use mimalloc::MiMalloc;
+use mimalloc::{MiMalloc, sys};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 #[cfg(feature = "testing")]
@@ -25,10 +25,12 @@ use crate::node::telemetry::heap;
 const PERIOD: Duration = Duration::from_millis(4);
 /// Huge pages begin at so many resident bytes for each core.
 const HUGE_PAGES_FROM_BYTES: u64 = 16 << 20;
-/// They need a limit of this size. After a few of the largest commands, the holes that they have filled take 100 MiB.
-const HUGE_PAGES_LIMIT_BYTES_MIN: u64 = 1 << 30;
-/// Memory is returned whenever the process has grown by this share of the limit since the last time, or frees a block of that size.
+/// Memory is returned whenever the process has grown by this share of the limit since the last time.
 const SLACK_SHARE: u64 = 64;
+/// A block of this share of the limit is returned as soon as it is freed.
+const LARGE_BLOCK_SHARE: u64 = 32;
+/// The allocator's unit of memory.
+const RETURNED_KIB_MIN: c_long = 64;
 /// An allocation of this size causes a check, because one event-loop iteration can make many.
 const LARGE_BYTES: usize = 2 << 20;
 
@@ -38,7 +40,7 @@ const LARGE_BYTES: usize = 2 << 20;
 pub struct Allocator;
 
 // SAFETY: a block's layout decides whether it belongs to mimalloc or to `mappings`, and callers pass the layout with which they
-// got it. Each method passes its caller's guarantees on to that owner. Neither the checks of the process nor the counters allocate.
+// got it. Each method passes its caller's guarantees on to that owner. Neither `make_room` nor the counters allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -69,9 +71,9 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         #[cfg(feature = "testing")]
         heap::count_release(layout.size());
-        if layout.size() >= LARGE_BYTES {
+        if mappings::is_huge(layout) {
             // SAFETY: see above.
-            return unsafe { Self::free_large(pointer, layout) };
+            return unsafe { mappings::free(pointer, layout.size()) };
         }
         // SAFETY: see above.
         unsafe { MiMalloc.dealloc(pointer, layout) }
@@ -93,20 +95,6 @@ unsafe impl GlobalAlloc for Allocator {
 impl Allocator {
     /// # Safety
     ///
-    /// As [`GlobalAlloc::dealloc`].
-    #[cold]
-    unsafe fn free_large(pointer: *mut u8, layout: Layout) {
-        if mappings::is_huge(layout) {
-            // SAFETY: the block is a mapping.
-            return unsafe { mappings::free(pointer, layout.size()) };
-        }
-        // SAFETY: the block is mimalloc's.
-        unsafe { MiMalloc.dealloc(pointer, layout) };
-        return_if_large(layout.size());
-    }
-
-    /// # Safety
-    ///
     /// As [`GlobalAlloc::realloc`].
     #[cold]
     unsafe fn resize_large(&self, pointer: *mut u8, old: Layout, bytes: usize) -> *mut u8 {
@@ -117,9 +105,7 @@ impl Allocator {
             #[cfg(feature = "testing")]
             heap::count_copy(old.size(), bytes);
             // SAFETY: the block is mimalloc's, and stays so.
-            let moved = unsafe { MiMalloc.realloc(pointer, old, bytes) };
-            return_if_large(old.size());
-            return moved;
+            return unsafe { MiMalloc.realloc(pointer, old, bytes) };
         }
         if mappings::is_huge(old) && mappings::is_huge(new) {
             make_room(bytes.saturating_sub(old.size()));
@@ -147,15 +133,21 @@ fn make_room(bytes: usize) {
     }
 }
 
-/// Returns the memory of a freed block to the system, if the block was large beside the limit and the process is not small.
-/// The next command could not reuse it for a mapping, whose pages become resident later and without a check.
-fn return_if_large(freed_bytes: usize) {
-    if let Some(Ok(mut process)) = PROCESS.get().map(Mutex::try_lock)
-        && freed_bytes as u64 >= process.limit_bytes / SLACK_SHARE
-        && process.anonymous_bytes().is_some_and(|bytes| bytes > process.limit_bytes / 2)
-    {
-        process.return_memory();
-    }
+/// By default the allocator returns only whole huge pages. The gaps between small blocks would stay resident, and they reach
+/// 100 MiB after a few commands with a million arguments.
+fn return_free_memory() {
+    let usual_kib = mimalloc::option_get(sys::mi_option_arena_purge_min_size);
+    mimalloc::option_set(sys::mi_option_arena_purge_min_size, RETURNED_KIB_MIN);
+    mimalloc::collect(true);
+    mimalloc::option_set(sys::mi_option_arena_purge_min_size, usual_kib);
+}
+
+/// Lets the allocator return a freed block at once, if that is large beside the limit. A new mapping cannot reuse its memory,
+/// and becomes resident later and without a check.
+fn return_large_blocks_at_once(limit_bytes: u64) {
+    let option = sys::mi_option_arena_purge_immediate_size;
+    let large_kib = (limit_bytes / LARGE_BLOCK_SHARE / 1024).try_into().unwrap_or(c_long::MAX);
+    mimalloc::option_set(option, mimalloc::option_get(option).min(large_kib));
 }
 
 static PROCESS: OnceLock<Mutex<Process>> = OnceLock::new();
@@ -163,7 +155,7 @@ static PROCESS: OnceLock<Mutex<Process>> = OnceLock::new();
 struct Process {
     statm: File,
     limit_bytes: u64,
-    /// `None` if the limit is low, or the operator has switched huge pages off.
+    /// `None` if the operator has switched huge pages off.
     huge_pages_from_bytes: Option<u64>,
     has_huge_pages: bool,
     /// The least resident size since memory was last returned.
@@ -173,10 +165,10 @@ struct Process {
 
 /// Begins to watch the process, unless `/proc` is missing.
 pub(crate) fn watch(limit_bytes: u64, cores: u16) {
+    return_large_blocks_at_once(limit_bytes);
     let Ok(statm) = File::open("/proc/self/statm") else { return };
     let controls = transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
-    let may_use_huge_pages = controls && limit_bytes >= HUGE_PAGES_LIMIT_BYTES_MIN;
-    let huge_pages_from_bytes = may_use_huge_pages.then_some(HUGE_PAGES_FROM_BYTES * u64::from(cores));
+    let huge_pages_from_bytes = controls.then_some(HUGE_PAGES_FROM_BYTES * u64::from(cores));
     let checked = Instant::now();
     let process =
         Process { statm, limit_bytes, huge_pages_from_bytes, has_huge_pages: false, lowest_bytes: 0, checked };
@@ -213,13 +205,9 @@ impl Process {
         }
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if is_near_limit && bytes + added_bytes > self.lowest_bytes + self.limit_bytes / SLACK_SHARE {
-            self.return_memory();
+            return_free_memory();
+            self.lowest_bytes = self.anonymous_bytes().unwrap_or(bytes);
         }
-    }
-
-    fn return_memory(&mut self) {
-        mimalloc::collect(true);
-        self.lowest_bytes = self.anonymous_bytes().unwrap_or(self.lowest_bytes);
     }
 }
 
