@@ -401,6 +401,11 @@ impl<'a, D: Disk> Batch<'a, D> {
                 return if may_end { Ok(at) } else { Err(halt) };
             }
             event_bytes += task.events.bytes();
+            if at == 0 && !self.reserve_for_value(core, task, is_in_doubt) {
+                // The next run replaces this reply, and does not count the command again.
+                task.reply = failures::reply(Failure::Busy).into();
+                return Ok(0);
+            }
             if let (TaskKind::Run(_), Some(to)) = (task.kind, task.command().map(|command| command.to))
                 && !core.reservations.try_reserve(to, task.reply.len(), REPLY_COPIES)
             {
@@ -414,6 +419,26 @@ impl<'a, D: Disk> Batch<'a, D> {
             }
         }
         Ok(round.tasks.len())
+    }
+
+    /// Reserves the memory of a long value that a short command has made, as a script can. Returns false if the command has to
+    /// wait, and run again. A batch writes one value, so only its first command reserves.
+    #[inline(always)]
+    fn reserve_for_value(&mut self, core: &mut Core, task: &Task, is_in_doubt: bool) -> bool {
+        let Change::Set { value, .. } = &self.change else { return true };
+        let bytes = value.bytes(&[]).len();
+        if !core.reservations.is_large(bytes) {
+            return true;
+        }
+        let (TaskKind::Run(_), Some(command)) = (task.kind, task.command()) else { return true };
+        if bytes <= command.bytes() || core.reservations.try_reserve(command.to, bytes, self.mode.record_copies()) {
+            return true;
+        }
+        let must_commit = is_in_doubt || task.is_long || self.source.tree().is_some();
+        if must_commit {
+            core.reservations.overdraw(command.to);
+        }
+        must_commit
     }
 
     /// Whether further commands should wait for the commit.

@@ -1,6 +1,6 @@
 //! The commands that wait for working memory. A command reserves memory before it loads or pads a large record, and while it
 //! fetches pages. The size of a reply is known only afterwards, so a run whose reply finds no room is discarded and repeated,
-//! unless it has changed its key.
+//! unless it has changed its key. A run that has made a long value without room for it is repeated too.
 //!
 //! Invariant: a waiter holds neither memory nor a lock, and keeps its place among its connection's commands on its key.
 
