@@ -62,7 +62,7 @@ impl<D: Disk> Shard<D> {
         if self.clients.has_uncounted_input() {
             self.count_memory();
         }
-        cache_loan::lend_if_needed(&mut self.core, &mut self.execution, 0);
+        cache_loan::on_reservations(&mut self.core, &mut self.execution);
         let reservations = &mut self.core.reservations;
         reservations.end_burst();
         // Small replies cause no write to the shared counter.

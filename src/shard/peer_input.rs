@@ -14,7 +14,6 @@ use super::links::relay::Relayed;
 use super::routing::flow_control;
 use super::routing::mesh::CoreMessage;
 use crate::commands::consistency::ClientOptions;
-use crate::commands::request_memory::VALUE_COPIES;
 use crate::commands::table::Route;
 use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
@@ -28,9 +27,7 @@ impl<D: Disk> Shard<D> {
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
             Channel::Data if core.cluster.is_standalone() && execution.local.is_closing => {}
             Channel::Data => {
-                if core.reservations.is_large(bytes.len()) {
-                    cache_loan::lend_if_needed(core, execution, VALUE_COPIES * bytes.len());
-                }
+                cache_loan::on_message(core, execution, bytes);
                 gathered.push(core, execution, peer.node, bytes);
             }
             Channel::Trace => core.tracer.on_frame(bytes, core.now.steady_ns / 1000),

@@ -224,8 +224,8 @@ impl MemoryBudget {
         self.stored.total() + self.requests.reserved_bytes() + self.unread.total() + self.reserved.total()
     }
 
-    /// Whether the running commands are so far beyond their budgets that they need the memory of the read caches. The writes of
-    /// other nodes reserve nothing, so a replica adds their `unreserved_bytes`.
+    /// Whether the running commands are so far beyond their budgets that they need the memory of the read caches. The caller
+    /// adds the `unreserved_bytes` of a write that has no reservation.
     #[inline]
     pub(crate) fn needs_cache_memory(&self, unreserved_bytes: usize) -> bool {
         let request_bytes = self.requests.reserved_bytes() + unreserved_bytes;

@@ -4,6 +4,7 @@
 use annulus_engine::Disk;
 
 use super::Execution;
+use crate::commands::request_memory::VALUE_COPIES;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -16,13 +17,21 @@ pub(super) struct CacheLoan {
     until_us: Option<u64>,
 }
 
-/// Begins or extends the loan, if commands need it. See `MemoryBudget::needs_cache_memory` for `unreserved_bytes`.
+/// Begins or extends the loan, if the reservations of commands need it.
 #[inline]
-pub(in crate::shard) fn lend_if_needed<D: Disk>(
-    core: &mut Core,
-    execution: &mut Execution<D>,
-    unreserved_bytes: usize,
-) {
+pub(in crate::shard) fn on_reservations<D: Disk>(core: &mut Core, execution: &mut Execution<D>) {
+    lend_if_needed(core, execution, 0);
+}
+
+/// The same for a message to or from a replica. The write of another node has no reservation here, and neither has a checkpoint.
+#[inline(always)]
+pub(in crate::shard) fn on_message<D: Disk>(core: &mut Core, execution: &mut Execution<D>, message: &[u8]) {
+    if core.reservations.is_large(message.len()) {
+        lend_if_needed(core, execution, VALUE_COPIES * message.len());
+    }
+}
+
+fn lend_if_needed<D: Disk>(core: &mut Core, execution: &mut Execution<D>, unreserved_bytes: usize) {
     if core.node.memory_budget.needs_cache_memory(unreserved_bytes)
         && execution.cache_loan.until_us.replace(core.now_us() + LOAN_US).is_none()
     {

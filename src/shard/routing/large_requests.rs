@@ -72,7 +72,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         #[cfg(feature = "testing")]
         crate::node::telemetry::peaks::note_accounted(budget.accounted_bytes());
-        cache_loan::lend_if_needed(self.core, self.execution, 0);
+        cache_loan::on_reservations(self.core, self.execution);
         let slot = self.requester.replies.next_slot();
         let blocked = self.run_in_order(args, known);
         match blocked {

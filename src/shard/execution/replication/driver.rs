@@ -28,7 +28,7 @@ use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::{Core, Surroundings};
 use crate::shard::execution::protocol_requests::Basis;
 use crate::shard::execution::request::Target;
-use crate::shard::execution::{Answers, Applied, Execution};
+use crate::shard::execution::{Answers, Applied, Execution, cache_loan};
 
 /// The interval between protocol ticks.
 const TICK_US: u64 = 10_000;
@@ -364,7 +364,7 @@ impl<D: Disk> Execution<D> {
 
     fn send_to_peer(
         &mut self,
-        core: &Core,
+        core: &mut Core,
         answers: &mut impl Answers,
         (to, partition): (NodeId, u16),
         message: &[u8],
@@ -376,7 +376,9 @@ impl<D: Disk> Execution<D> {
             return self.tell(core, Event::Unreachable { peer: to });
         };
         let peer = PeerCore { node: to, core: CoreMap::core_among(partition, core.map.partitions(), cores) };
-        if !answers.send(core, peer, member.address, Channel::Data, message) {
+        let address = member.address;
+        cache_loan::on_message(core, self, message);
+        if !answers.send(core, peer, address, Channel::Data, message) {
             self.tell(core, Event::Unsent { to, message });
         }
     }
