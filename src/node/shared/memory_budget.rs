@@ -25,7 +25,7 @@ const FLOOR_SHARE: usize = 32;
 const FLOOR_BYTES_MIN: usize = 16 << 20;
 /// One command may take this much under any `memory-limit`.
 const COMMAND_BYTES_MIN: usize = 192 << 20;
-/// Commands get the memory of the read caches if they exceed their budgets by this share of it.
+/// Commands that take less than this share of the read caches never get their memory.
 const CACHE_SHARE: usize = 4;
 /// Requests up to this share of the capacity overtake the waiters.
 const SMALL_SHARE: usize = 64;
@@ -224,16 +224,20 @@ impl MemoryBudget {
         self.stored.total() + self.requests.reserved_bytes() + self.unread.total() + self.reserved.total()
     }
 
-    /// Whether the running commands are so far beyond their budgets that they need the memory of the read caches. The caller
-    /// adds the `unreserved_bytes` of a write that has no reservation.
+    /// Whether the running commands need the memory of the read caches: they are far beyond their budgets, or take the node beyond
+    /// its limit. The caller adds the `unreserved_bytes` of a write that has no reservation.
     #[inline]
     pub(crate) fn needs_cache_memory(&self, unreserved_bytes: usize) -> bool {
         let request_bytes = self.requests.reserved_bytes() + unreserved_bytes;
         let working_bytes = self.reserved_bytes() + self.gathered.total();
-        request_bytes + working_bytes > 0
-            && request_bytes.saturating_sub(self.requests.capacity_bytes())
-                + working_bytes.saturating_sub(self.capacity())
-                > self.cache_bytes.load(Relaxed) / CACHE_SHARE
+        let least_bytes = self.cache_bytes.load(Relaxed) / CACHE_SHARE;
+        if request_bytes + working_bytes <= least_bytes {
+            return false;
+        }
+        let excess_bytes = request_bytes.saturating_sub(self.requests.capacity_bytes())
+            + working_bytes.saturating_sub(self.capacity());
+        excess_bytes > least_bytes
+            || self.stored.total() + request_bytes + working_bytes > self.limit_bytes.load(Relaxed)
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
@@ -436,15 +440,21 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_far_beyond_their_budgets_need_the_cache_memory() {
+    fn commands_far_beyond_their_budgets_need_the_cache_memory() {
         let budget = MemoryBudget::new(256 * MIB, 64 * MIB);
-        budget.stored.update(&mut 0, 300 * MIB);
-        assert!(!budget.needs_cache_memory(0), "a full node keeps its caches");
+        budget.stored.update(&mut 0, 64 * MIB);
         assert_eq!([80, 81].map(|mib| budget.needs_cache_memory(mib * MIB)), [false, true]);
         let _request = budget.requests.enqueue(72 * MIB, 0);
         assert!(!budget.needs_cache_memory(0));
-        let _values = reserve(&budget, 25 * MIB).unwrap();
+        let _values = reserve(&budget, 69 * MIB).unwrap();
         assert!(budget.needs_cache_memory(0));
+    }
+
+    #[test]
+    fn a_full_node_keeps_its_caches_unless_commands_take_much() {
+        let budget = MemoryBudget::new(256 * MIB, 64 * MIB);
+        budget.stored.update(&mut 0, 300 * MIB);
+        assert_eq!([0, 16, 17].map(|mib| budget.needs_cache_memory(mib * MIB)), [false, false, true]);
     }
 
     #[test]
