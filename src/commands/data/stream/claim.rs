@@ -129,10 +129,13 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         group.last_delivered_id = claims.options.last_id;
         claims.edits.put(Record::Group(group));
     }
-    let found = Missing::collect(ids.iter().map(|id| both(stream.entry(*id), stream.pending(group.name, *id))))?;
+    let find = |id: StreamId| both(stream.entry(id), stream.pending(group.name, id));
+    // One fetch brings all missing pages. The results for a million ids would take too much memory to keep.
+    Missing::gather(ids.iter().map(|id| find(*id).map(drop)))?;
     // An id may be named twice.
     let (mut latest, mut repeated_bytes) = (BTreeMap::new(), 0);
-    for (&id, (entry, stored)) in ids.iter().zip(found) {
+    for &id in &ids {
+        let (entry, stored) = find(id)?;
         if let Some(new) = claims.claim(entry, latest.get(&id).copied().or(stored))
             && latest.insert(id, new).is_some()
         {

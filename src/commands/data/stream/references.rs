@@ -98,6 +98,15 @@ impl<'s> Removal<'s> {
         self.acknowledged.insert((pending.group, pending.id));
     }
 
+    /// Also returns whether they delete an entry.
+    fn into_edits(mut self) -> (Edits, bool) {
+        let has_deleted = !self.deleted.is_empty();
+        if has_deleted {
+            self.edits.put(Record::Header(self.header));
+        }
+        (self.edits, has_deleted)
+    }
+
     /// Removes an entry. With a group, it does so only after acknowledging the entry there.
     fn remove(&mut self, id: StreamId, group: Option<&[u8]>) -> Result<Fate, Missing> {
         let (entry, mut pending) = self.find(id)?;
@@ -119,7 +128,6 @@ impl<'s> Removal<'s> {
         if let Some(entry) = entry {
             self.header.max_deleted_id = self.header.max_deleted_id.max(id);
             self.edits.remove(Record::Entry(entry));
-            self.edits.put(Record::Header(self.header));
             self.deleted.insert(id);
         }
         Ok(if entry.is_some() || group.is_some() { Fate::Deleted } else { Fate::NotFound })
@@ -144,8 +152,7 @@ fn remove_entries(call: &mut Call<'_>, group: Option<&[u8]>, options: Args<'_>) 
     let ids = texts.iter().map(|text| ids::parse(text)).collect::<Result<Vec<_>, _>>()?;
     let mut removal = Removal::new(stream, references, own)?;
     let fates = Missing::collect(ids.into_iter().map(|id| removal.remove(id, group)))?;
-    let Removal { edits, deleted, .. } = removal;
-    let has_deleted = !deleted.is_empty();
+    let (edits, has_deleted) = removal.into_edits();
     apply_with(call, &edits, 0, false)?;
     call.notify("xdel", has_deleted);
     write_fates(call, &fates)

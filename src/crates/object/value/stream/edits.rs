@@ -1,8 +1,6 @@
 //! The changes of one command. It collects them while it reads, and applies them all or none.
 
-use std::collections::BTreeMap;
-
-use super::{Pending, Prefix, Record, search};
+use super::{Pending, Record, search};
 use crate::value::tree::{Missing, Tree};
 use crate::value::{CollectionMut, CollectionType, Element, collection_of, pack};
 
@@ -12,32 +10,48 @@ const SPLICES_MAX: usize = 16;
 /// New and removed records. The last edit of a key counts.
 #[derive(Debug, Default)]
 pub struct Edits {
-    records: BTreeMap<Prefix, Option<Vec<u8>>>,
+    /// The key of each edit, and the value of a new record behind it. One command may make a million edits, and an allocation
+    /// for each would take four times the memory.
+    bytes: Vec<u8>,
+    /// In the order in which they were made.
+    edits: Vec<Edit>,
     added_bytes: usize,
 }
 
-fn stored_bytes(record: Option<&Vec<u8>>) -> usize {
-    record.map_or(0, |record| record.len() + Element::OVERHEAD_BYTES)
+/// The place of one edit in [`Edits::bytes`].
+#[derive(Debug, Clone, Copy)]
+struct Edit {
+    start: usize,
+    key_bytes: u32,
+    /// The length of the new record, which begins with the key; 0 for a removal.
+    record_bytes: u32,
+}
+
+fn to_u32(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("a record is below 4 GiB")
 }
 
 impl Edits {
     /// Adds a record, or replaces the one with its key.
     pub fn put(&mut self, record: Record<'_>) {
-        let key = record.key();
-        let mut encoded = key.bytes().to_vec();
-        record.encode_value(&mut encoded);
-        self.insert(key, Some(encoded));
+        let edit = self.push_key(record);
+        record.encode_value(&mut self.bytes);
+        let record_bytes = self.bytes.len() - edit.start;
+        self.added_bytes += record_bytes + Element::OVERHEAD_BYTES;
+        self.edits.push(Edit { record_bytes: to_u32(record_bytes), ..edit });
     }
 
     /// Removes the record with this one's key.
     pub fn remove(&mut self, record: Record<'_>) {
-        self.insert(record.key(), None);
+        let removal = self.push_key(record);
+        self.edits.push(removal);
     }
 
-    fn insert(&mut self, key: Prefix, record: Option<Vec<u8>>) {
-        self.added_bytes += stored_bytes(record.as_ref());
-        let replaced = self.records.insert(key, record).flatten();
-        self.added_bytes -= stored_bytes(replaced.as_ref());
+    /// Appends a record's key, and returns the edit that removes it.
+    fn push_key(&mut self, record: Record<'_>) -> Edit {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(record.key().bytes());
+        Edit { start, key_bytes: to_u32(self.bytes.len() - start), record_bytes: 0 }
     }
 
     /// Writes a pending entry in place of `old`, and updates the index by consumer.
@@ -60,7 +74,7 @@ impl Edits {
     /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.edits.is_empty()
     }
 
     /// An upper bound of the bytes that they add.
@@ -69,26 +83,43 @@ impl Edits {
         self.added_bytes
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&[u8], Option<Element<'_>>)> + Clone {
-        self.records.iter().map(|(key, record)| (key.bytes(), record.as_deref().map(Element::bare)))
+    fn key_of(&self, edit: &Edit) -> &[u8] {
+        &self.bytes[edit.start..][..edit.key_bytes as usize]
+    }
+
+    /// The last edit of each key, in the order of the keys.
+    fn last_edits(&self) -> Vec<Edit> {
+        let mut edits = self.edits.clone();
+        // The last edit of a key comes first, and so is the one that stays.
+        edits.sort_unstable_by(|one, other| self.key_of(one).cmp(self.key_of(other)).then(other.start.cmp(&one.start)));
+        edits.dedup_by_key(|edit| self.key_of(edit));
+        edits
+    }
+
+    /// The key of an edit, and its new record.
+    fn resolve(&self, edit: &Edit) -> (&[u8], Option<Element<'_>>) {
+        let record = &self.bytes[edit.start..][..edit.record_bytes as usize];
+        (self.key_of(edit), (!record.is_empty()).then(|| Element::bare(record)))
     }
 
     /// Edits a paged stream.
     pub fn apply_to_tree(&self, tree: &mut Tree) -> Result<(), Missing> {
-        tree.edit_records(self.iter())
+        tree.edit_records(self.last_edits().iter().map(|edit| self.resolve(edit)))
     }
 
     /// Edits a packed stream.
     pub fn apply_to_packed(&self, packed: &mut CollectionMut<'_>) {
-        if self.records.len() <= SPLICES_MAX {
-            for (key, new) in self.iter() {
+        let last_edits = self.last_edits();
+        let edits = last_edits.iter().map(|edit| self.resolve(edit));
+        if edits.len() <= SPLICES_MAX {
+            for (key, new) in edits {
                 let (position, old) = search(packed.view(), key);
                 packed.splice(position..position + usize::from(old.is_some()), new.into_iter());
             }
             return;
         }
         let (view, mut merged, mut done) = (packed.view(), Vec::new(), 0);
-        for (key, new) in self.iter() {
+        for (key, new) in edits {
             let (position, old) = search(view, key);
             merged.extend(view.range(done..position).chain(new));
             done = position + usize::from(old.is_some());
