@@ -9,7 +9,7 @@ mod estimate;
 use crate::commands::Args;
 use crate::commands::call::{Call, Stop};
 use crate::commands::draft::Computed;
-use crate::commands::several_keys::inputs;
+use crate::commands::several_keys::inputs::{self, Input};
 use crate::commands::several_keys::{KeyLayout::Fixed, KeyUsage::Combine};
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, INSERT, RO, RW};
@@ -56,15 +56,13 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), Stop> {
     };
     match cached {
         Some(cardinality) => call.reply.integer(cardinality),
-        None => call
-            .reply
-            .integer(estimate::cardinality(&SketchUnion::of(stored.iter().map(|input| input.string()))?.ranks)),
+        None => call.reply.integer(estimate::cardinality(&union_of(&stored)?.ranks)),
     }
 }
 
 fn pfmerge(call: &mut Call<'_>) -> Result<(), Stop> {
     let stored = inputs::read(&mut call.key, call.others, &call.args[1..])?;
-    let union = SketchUnion::of(stored.iter().map(|input| input.string()))?;
+    let union = union_of(&stored)?;
     let old = stored[0].string()?;
     let new = union.encode(old)?;
     if old != Some(&new[..]) {
@@ -72,6 +70,10 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     call.notify("pfadd", true);
     call.reply.ok()
+}
+
+fn union_of(inputs: &[Input<'_>]) -> Result<SketchUnion, Stop> {
+    SketchUnion::of(inputs.iter().filter(|input| !input.is_repeated).map(|input| input.string()))
 }
 
 fn store(call: &mut Call<'_>, sketch: Computed) -> Result<(), Stop> {

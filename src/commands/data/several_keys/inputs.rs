@@ -36,6 +36,8 @@ pub(crate) struct Input<'v> {
     /// Its index among the other keys; `None` for the command's own.
     other: Option<usize>,
     omitted: usize,
+    /// The command has named its key before.
+    pub(crate) is_repeated: bool,
 }
 
 /// The values of the keys with these names. A name that is not among the `others` is that of the command's own key.
@@ -47,11 +49,22 @@ pub(crate) fn read<'v>(
     debug_assert!(others.is_sorted_by_key(|key| key.name));
     let indexes: Vec<_> = names.iter().map(|name| others.binary_search_by(|key| key.name.cmp(name)).ok()).collect();
     let own = Input::own(if indexes.contains(&None) { own.read()? } else { None });
-    let mut inputs = Vec::with_capacity(others.len());
+    let mut inputs = Vec::with_capacity(others.len() + 1);
     for (index, key) in others.iter_mut().enumerate() {
-        inputs.push(Input { content: key.source.content()?, other: Some(index), omitted: key.omitted });
+        inputs.push(Input {
+            content: key.source.content()?,
+            other: Some(index),
+            omitted: key.omitted,
+            is_repeated: false,
+        });
     }
-    Ok(indexes.into_iter().map(|index| index.map_or(own, |index| inputs[index])).collect())
+    let own_index = inputs.len();
+    inputs.push(own);
+    let name = |index: Option<usize>| {
+        let input = &mut inputs[index.unwrap_or(own_index)];
+        std::mem::replace(input, Input { is_repeated: true, ..*input })
+    };
+    Ok(indexes.into_iter().map(name).collect())
 }
 
 /// As [`read`], for collections that must have one of the `types`.
@@ -61,12 +74,7 @@ pub(crate) fn collections<'v>(
     names: Args<'_>,
     types: &[CollectionType],
 ) -> Result<Vec<InputCollection<'v>>, Stop> {
-    let mut is_named = vec![false; others.len() + 1];
-    let collection_of = |input: Input<'v>| {
-        let is_repeated = std::mem::replace(&mut is_named[input.other.map_or(0, |index| index + 1)], true);
-        Ok(InputCollection { is_repeated, ..input.collection(types)? })
-    };
-    read(own, others, names)?.into_iter().map(collection_of).collect()
+    read(own, others, names)?.into_iter().map(|input| input.collection(types)).collect()
 }
 
 /// Leaves out the collections that were named before.
@@ -88,7 +96,7 @@ pub(crate) fn check_repetitions(collections: &[InputCollection<'_>]) -> Result<(
 impl<'v> Input<'v> {
     /// The value of the command's own key.
     pub(crate) fn own(content: Option<Content<'v>>) -> Self {
-        Self { content, other: None, omitted: 0 }
+        Self { content, other: None, omitted: 0, is_repeated: false }
     }
 
     pub(crate) fn string(self) -> Result<Option<&'v [u8]>, Stop> {
@@ -103,7 +111,7 @@ impl<'v> Input<'v> {
     pub(crate) fn collection(self, types: &[CollectionType]) -> Result<InputCollection<'v>, Stop> {
         let found = types.iter().map(|of_type| elements_of(self.content, *of_type)).reduce(Result::or);
         let elements = found.expect("there is a type")?;
-        Ok(InputCollection { elements, other: self.other, omitted: self.omitted, is_repeated: false })
+        Ok(InputCollection { elements, other: self.other, omitted: self.omitted, is_repeated: self.is_repeated })
     }
 }
 
@@ -113,7 +121,6 @@ pub(crate) struct InputCollection<'v> {
     elements: Elements<'v>,
     other: Option<usize>,
     omitted: usize,
-    /// The command has named its key before.
     is_repeated: bool,
 }
 
