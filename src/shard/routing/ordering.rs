@@ -34,6 +34,8 @@ use crate::shard::clients::session::{Alone, Barriers, Blocked, Requester};
 
 /// An MGET of fewer keys does not wait for the large ones of other clients.
 const FEW_KEYS: usize = 16;
+/// The weight of a command on all keys. Each takes a place on other nodes, which refuse a command when they have none left.
+const LISTING_WEIGHT: usize = limits::SESSION_WEIGHT_MAX as usize / (limits::REMOTE_SERVED_MAX / 16);
 
 /// The properties of a command that decide what it waits for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -197,6 +199,7 @@ impl<D: Disk> Dispatch<'_, D> {
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));
             } else if is_on_all_keys(row) {
+                self.requester.replies.weigh_last(LISTING_WEIGHT, request_bytes);
                 // Only a command behind the exact barrier looks at the others.
                 self.raise_exact_barrier(None);
                 self.requester.barriers.listing = self.requester.barriers.exact;

@@ -168,6 +168,29 @@ fn a_core_does_not_sleep_between_the_parts_of_a_long_message() {
 }
 
 #[test]
+fn one_pipeline_of_scans_does_not_take_all_places_on_other_nodes() {
+    let mut fleet = Fleet::new(2, 1);
+    let client = fleet.nodes[0].connect(0);
+    assert_eq!(fleet.ask((0, client), "SET k v; DBSIZE"), ["+OK|", ":1|"]);
+    let asker = PeerCore { node: node_id(0), core: 0 };
+    let remote = &mut fleet.nodes[1].cores[0].shard.routing.parts;
+    let parts: Vec<u32> = (100..REMOTE_SERVED_MAX as u64).map(|token| remote.serve(asker, 1 << 40 | token)).collect();
+    fleet.nodes[0].say(client, &"SCAN 0 COUNT 1000;".repeat(300));
+    let mut said = Vec::new();
+    for _ in 0..5000 {
+        fleet.turn();
+        said.extend(fleet.nodes[0].replies(client));
+        if said.len() == 300 {
+            break;
+        }
+    }
+    assert_eq!(said, ["*2|$1|0|*1|$1|k|"; 300]);
+    for part in parts {
+        fleet.nodes[1].cores[0].shard.answer_peer(part, b":7\r\n");
+    }
+}
+
+#[test]
 fn a_core_that_is_at_work_for_others_as_much_as_it_may_says_so() {
     let mut fleet = Fleet::new(2, 1);
     let client = fleet.nodes[0].connect(0);
@@ -195,7 +218,8 @@ fn a_core_that_is_at_work_for_others_as_much_as_it_may_says_so() {
 #[test]
 #[ignore = "slow"]
 fn a_core_that_waits_for_others_as_much_as_it_may_says_so() {
-    const COMMANDS: usize = 2048;
+    // One connection has no more in flight.
+    const COMMANDS: usize = 64;
     let mut fleet = Fleet::new(3, 1);
     let client = fleet.nodes[0].connect(0);
     assert_eq!(fleet.ask((0, client), "SET k v; DBSIZE"), ["+OK|", ":1|"]);
