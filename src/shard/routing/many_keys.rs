@@ -59,7 +59,7 @@ impl ManyKeys {
         while positions.len() > 0 {
             memory.set(REPLY_COPIES * values.len());
             let room_bytes = (budget.command_bytes_max() / REPLY_COPIES).saturating_sub(values.len());
-            for reply in io.read_all(self.next_window(&io, &mut positions), room_bytes).await {
+            for reply in io.read_all(self.parts(&io, self.next_window(&mut positions)), room_bytes).await {
                 if reply.starts_with(b"-WRONGTYPE ") {
                     writer::null(&mut values, self.reply_as.0);
                 } else {
@@ -76,34 +76,59 @@ impl ManyKeys {
         let mut positions = self.row.key_positions(self.args.count());
         let mut window_replies = Vec::new();
         while positions.len() > 0 {
-            let replies = io.send_all(self.next_window(&io, &mut positions)).await;
+            let window = self.next_window(&mut positions);
+            let replies = if self.row.writes() {
+                io.send_all(self.parts(&io, window)).await
+            } else {
+                self.read_each_key_once(&io, window).await
+            };
             window_replies.push(ReplyBytes::from_vec(self.combine(&replies)));
         }
         Ok(self.combine(&window_replies))
     }
 
-    /// The parts for the keys at the next positions.
-    fn next_window(&self, io: &Io, positions: &mut impl Iterator<Item = usize>) -> Vec<Part> {
-        let core = io.view();
-        let row = self.row.on_one_key();
-        let has_values = self.row.keys.is_some_and(|keys| keys.step > 1);
-        let mut parts = Vec::new();
+    /// The replies for the keys at some positions, in any order. In a cluster even EXISTS reads its key's whole value, so a
+    /// request that names a long one again and again would take hours.
+    async fn read_each_key_once(&self, io: &Io, mut positions: Vec<usize>) -> Vec<ReplyBytes> {
+        positions.sort_unstable_by_key(|at| self.args.get(*at));
+        let mentions = || positions.chunk_by(|one, other| self.args.get(*one) == self.args.get(*other));
+        let replies = io.send_all(self.parts(io, mentions().map(|same| same[0]))).await;
+        replies.into_iter().zip(mentions()).flat_map(|(reply, same)| std::iter::repeat_n(reply, same.len())).collect()
+    }
+
+    /// The positions of the next keys.
+    fn next_window(&self, positions: &mut impl Iterator<Item = usize>) -> Vec<usize> {
+        let mut window = Vec::new();
         let mut bytes = 0;
-        while parts.len() < WINDOW_KEYS
+        while window.len() < WINDOW_KEYS
             && bytes < WINDOW_BYTES
             && let Some(at) = positions.next()
         {
+            window.push(at);
+            bytes += self.args.get(at).len() + self.value_behind(at).map_or(0, <[u8]>::len);
+        }
+        window
+    }
+
+    /// The value for the key at a position, if the command has values.
+    fn value_behind(&self, at: usize) -> Option<&[u8]> {
+        self.row.keys.is_some_and(|keys| keys.step > 1).then(|| self.args.get(at + 1))
+    }
+
+    /// The parts for the keys at some positions.
+    fn parts(&self, io: &Io, positions: impl IntoIterator<Item = usize>) -> Vec<Part> {
+        let core = io.view();
+        let row = self.row.on_one_key();
+        let part = |at: usize| {
             let key = self.args.get(at);
             let name = self.database.name(key);
-            let value = if has_values { self.args.get(at + 1) } else { &[] };
-            let args = [row.name.as_bytes(), &name, value];
+            let value = self.value_behind(at);
+            let args = [row.name.as_bytes(), &name, value.unwrap_or_default()];
+            let args = &args[..2 + usize::from(value.is_some())];
             let partition = core.partition_of(key);
-            let request =
-                Request::new(row, self.reply_as, self.database, partition, &args[..2 + usize::from(has_values)]);
-            parts.push(Part::local(core.map.core_of(partition), &request));
-            bytes += name.len() + value.len();
-        }
-        parts
+            Part::local(core.map.core_of(partition), &Request::new(row, self.reply_as, self.database, partition, args))
+        };
+        positions.into_iter().map(part).collect()
     }
 
     /// One reply for those of several keys, or of several windows.

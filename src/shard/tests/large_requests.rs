@@ -167,6 +167,16 @@ fn a_short_command_reserves_the_memory_of_the_value_that_it_pads() {
 }
 
 #[test]
+fn a_long_exists_counts_each_mention_of_a_key_and_reads_it_once_in_a_window() {
+    let mut cluster = Cluster::new(2, 1 << 20);
+    let client = cluster.connect(0);
+    cluster.expect(client, "MSET a 1 b 2", &["+OK|"]);
+    cluster.expect(client, &format!("EXISTS{}", " a absent b a".repeat(1500)), &[":4500|"]);
+    let hits: u64 = cluster.cores.iter().map(|core| core.shard.core.hits).sum();
+    assert!(hits <= 6, "{hits} reads have found their key");
+}
+
+#[test]
 fn an_mget_that_cannot_fit_stops_reading() {
     let mut cluster = Cluster::new(1, 0);
     let client = cluster.connect(0);
