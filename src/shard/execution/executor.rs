@@ -20,7 +20,7 @@ use super::request::{Parked, QueueId, Reply, ReplyTo, Request};
 use super::task::{CommitMode, Task};
 use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;
-use super::worker::is_long;
+use super::worker::{is_long, is_very_long};
 use super::{Answers, Execution, Fetched, escalation};
 use crate::commands::draft::{Change, Unloaded};
 use crate::commands::table::{Access, Command, Route};
@@ -235,6 +235,9 @@ impl<D: Disk> Execution<D> {
             // Such a command need not read its own key, so a blind run would do all its work.
             Some(_) if combines() && mode == Mode::Round => self.propose(core, request, to, out),
             Some(Access::Read) if combines() && is_long(core, request) => self.queue_task(core, request, to, true),
+            Some(Access::Read) if mode == Mode::Read && is_very_long(core, request) => {
+                self.queue_task(core, request, to, true)
+            }
             // Its key is its only argument, so a blind run would find no error.
             Some(Access::Exact | Access::Delete) if request.args.len() == 2 => {
                 core.start_timing();

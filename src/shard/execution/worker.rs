@@ -38,6 +38,8 @@ const SCRIPT_SLICE: Duration = Duration::from_millis(100);
 pub(super) const RUN_NS_MAX: u64 = 200_000_000;
 /// An argument that holds a whole collection counts as one for each so many bytes.
 const ELEMENT_BYTES: usize = 16;
+/// See [`is_very_long`].
+const READ_ARGUMENTS_FACTOR: usize = 8;
 /// The interval between the renewals of a round that waits for the thread, or for an intent.
 pub(super) const RENEWAL_US: u64 = 100_000;
 
@@ -53,6 +55,13 @@ pub(super) fn is_long(core: &Core, request: &Request<'_>) -> bool {
         request.args.len() > 3 && (request.row.name == "restore" || unit::has_excerpts(request.row, request.args));
     let elements = || request.args.iter().map(|argument| argument.len() / ELEMENT_BYTES).sum::<usize>();
     request.args.len() > arguments_max || has_collections && elements() > arguments_max
+}
+
+/// Whether a quorum read has so many arguments that it belongs on the thread. Otherwise such a read is no task of its key, and
+/// delays no write. So it gets more time on the core than other commands do.
+#[inline(always)]
+pub(super) fn is_very_long(core: &Core, request: &Request<'_>) -> bool {
+    request.args.len() / READ_ARGUMENTS_FACTOR > core.slices.arguments_max
 }
 
 /// The batch whose command runs on the thread.
