@@ -94,7 +94,6 @@ use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::node::telemetry::metrics::Metric;
 use admission::Iterations;
 use answers::FAILED_WRITE;
-use cache_loan::CacheLoan;
 use cart_cache::CartCache;
 use escalation::Escalations;
 use folds::Folds;
@@ -205,7 +204,6 @@ pub struct Execution<D: Disk> {
     escalations: Escalations,
     own_writes: OwnWrites,
     pub(super) cart_cache: CartCache,
-    cache_loan: CacheLoan,
     pub(super) local: LocalBatches,
     pub(super) trees: Trees,
     pub(super) transactions: transaction::Transactions,
@@ -250,7 +248,6 @@ impl<D: Disk> Execution<D> {
             tasks: TaskQueues::default(),
             escalations: Escalations::default(),
             own_writes: OwnWrites::default(),
-            cache_loan: CacheLoan::default(),
             cart_cache: CartCache::new(core.node.config.memory_limit_bytes / u64::from(core.map.cores())),
             local: LocalBatches::default(),
             trees,

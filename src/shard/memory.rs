@@ -12,7 +12,8 @@ impl<D: Disk> Shard<D> {
     pub(super) fn count_memory(&mut self) {
         let Self { core, clients, routing, execution, event_ids, .. } = self;
         event_ids.age(core.now_us());
-        cache_loan::end_if_due(core, execution);
+        let cache_loans = cache_loan::on_tick(core, execution);
+        core.counts.set(Metric::CacheSuspensions, cache_loans);
         let cores = usize::from(core.map.cores());
         clients.note_input_counted();
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
@@ -62,7 +63,7 @@ impl<D: Disk> Shard<D> {
         if self.clients.has_uncounted_input() {
             self.count_memory();
         }
-        cache_loan::on_reservations(&mut self.core, &mut self.execution);
+        cache_loan::on_reservations(&self.core, &mut self.execution);
         let reservations = &mut self.core.reservations;
         reservations.end_burst();
         // Small replies cause no write to the shared counter.

@@ -61,6 +61,7 @@ use std::rc::Rc;
 use annulus_engine::{Commit, Disk};
 use annulus_object::KeyMap;
 
+use super::cache_loan::CacheLoan;
 use super::worker::HeldRound;
 use super::{Answers, Execution};
 use crate::commands::paged::Paging;
@@ -91,6 +92,7 @@ const LOADED_BYTES_MAX: usize = 2 << 30;
 /// The large collections of one core.
 pub(in crate::shard) struct Trees {
     pub(super) cache: TreeCache,
+    pub(super) cache_loan: CacheLoan,
     loaded_bytes_max: usize,
     checkpoints: Checkpoints,
     /// By the hash of the key whose commands wait.
@@ -116,6 +118,7 @@ impl Trees {
     pub(super) fn new(core: &Core, seed: u64) -> Self {
         Self {
             cache: TreeCache::new(&core.node.page_budget, core.number, seed),
+            cache_loan: CacheLoan::default(),
             loaded_bytes_max: (core.node.memory_budget.command_bytes_max() / LOADED_SHARE).min(LOADED_BYTES_MAX),
             checkpoints: Checkpoints::new(core),
             fetches: KeyMap::default(),
@@ -198,7 +201,8 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn tick_trees(&mut self, core: &mut Core) {
-        self.trees.cache.tick(core.now_us(), core.node.page_budget.limit_of(core.number));
+        let page_bytes = self.trees.cache_loan.page_bytes_left(core.node.page_budget.limit_of(core.number));
+        self.trees.cache.tick(core.now_us(), page_bytes);
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.trees.tick_checkpoints(core, self.store.engine(), &mut self.tasks);
         self.store.engine_mut().set_upcoming_bytes(self.trees.checkpoints.memory_bytes());

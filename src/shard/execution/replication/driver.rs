@@ -364,7 +364,7 @@ impl<D: Disk> Execution<D> {
 
     fn send_to_peer(
         &mut self,
-        core: &mut Core,
+        core: &Core,
         answers: &mut impl Answers,
         (to, partition): (NodeId, u16),
         message: &[u8],
@@ -376,9 +376,8 @@ impl<D: Disk> Execution<D> {
             return self.tell(core, Event::Unreachable { peer: to });
         };
         let peer = PeerCore { node: to, core: CoreMap::core_among(partition, core.map.partitions(), cores) };
-        let address = member.address;
         cache_loan::on_message(core, self, message);
-        if !answers.send(core, peer, address, Channel::Data, message) {
+        if !answers.send(core, peer, member.address, Channel::Data, message) {
             self.tell(core, Event::Unsent { to, message });
         }
     }

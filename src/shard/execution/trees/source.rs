@@ -141,6 +141,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         let before = self.object.and_then(|object| object.shown()?.value);
         let writer = if self.is_copy { Writer::Background } else { Writer::after(core, owner.partition, before) };
         let mut root = self.trees.encode_root(core, owner, self.open.as_deref_mut()?, writer);
+        self.trees.cache_loan.on_root(core, self.key.engine, root.stored.len());
         value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
         Some(root)
     }
