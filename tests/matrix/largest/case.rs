@@ -90,7 +90,9 @@ impl<'a> Case<'a> {
     /// smaller keys instead.
     pub(super) fn stored(self, scale: Scale, share: usize) -> Stored {
         let largest = self.largest_stored(scale);
-        if self.form.has_repetitions() && !self.form.repeats_keys() {
+        // A trim removes all that is stored, however short its request is.
+        let trims = self.form.name.contains("MAXLEN");
+        if self.form.has_repetitions() && !self.form.repeats_keys() && !trims {
             return largest;
         }
         let shorter = |bytes: usize| (bytes / share).max(SHORT_BYTES);

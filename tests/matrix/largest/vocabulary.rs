@@ -234,14 +234,16 @@ const SLOW: &str =
 /// Scope, and an error that is the right reply to these requests.
 const EXPECTED_ERRORS: &[(&str, &str)] = &[
     ("quit", super::nodes::CLOSED),
+    // It follows the error of a queued command, which is judged by itself.
+    ("exec", "because of previous errors"),
     ("client|kill", "No such client"),
     ("dyn.admin|plan", "no node"),
     ("dyn.admin", "BUSY this core waits for as many answers"),
     ("script|kill function|kill", "NOTBUSY"),
 ];
 
-/// Parts of the errors for the limits of `limits.md`.
-const LIMIT_ERRORS: &[&str] = &["at most", "exceed", "fit into memory-limit"];
+/// Parts of the errors for the limits of `limits.md`, and for the pages of one command in `performance.md`.
+const LIMIT_ERRORS: &[&str] = &["at most", "exceed", "fit into memory-limit", "MiB of the collection"];
 
 fn applies(scope: &str, row: &Row) -> bool {
     let container = row.name.split('|').next();
