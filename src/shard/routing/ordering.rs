@@ -188,7 +188,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let is_deferred = self.requester.replies.outstanding() > outstanding_before;
         if is_deferred {
             self.label_deferred(row, args);
-            self.requester.replies.weigh_last(args.len(), request_bytes);
+            let weight = if is_on_all_keys(row) { LISTING_WEIGHT } else { args.len() };
+            self.requester.replies.weigh_last(weight, request_bytes);
         } else if let Some(duration_ns) = self.core.slow_duration_ns(self.requester.replies.arrived_ns) {
             self.note_slow(row, args, duration_ns);
         }
@@ -199,7 +200,6 @@ impl<D: Disk> Dispatch<'_, D> {
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));
             } else if is_on_all_keys(row) {
-                self.requester.replies.weigh_last(LISTING_WEIGHT, request_bytes);
                 // Only a command behind the exact barrier looks at the others.
                 self.raise_exact_barrier(None);
                 self.requester.barriers.listing = self.requester.barriers.exact;
