@@ -91,6 +91,16 @@ impl Change {
         }
     }
 
+    /// The length of the value that it holds. One that is still a command's argument counts as 0.
+    #[inline(always)]
+    pub(crate) fn value_bytes(&self) -> usize {
+        match self {
+            Self::Set { value: NewValue::Copied(bytes) | NewValue::Derived(bytes), .. } => bytes.len(),
+            Self::Set { value: NewValue::Collection(packed), .. } => packed.len(),
+            _ => 0,
+        }
+    }
+
     /// The collection that it writes.
     #[inline(always)]
     pub(crate) fn collection(&self) -> Option<Collection<'_>> {

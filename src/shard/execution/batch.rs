@@ -382,11 +382,13 @@ impl<'a, D: Disk> Batch<'a, D> {
         Ok(())
     }
 
-    /// Returns the number of tasks that have run; 0 if the reply of the first has found no room.
+    /// Returns the number of tasks that have run; 0 if they have to run again, because a reply or a value has found no room.
     fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, Halt> {
         let began_ns = core.timing_started_ns();
         let mut event_bytes = 0;
         let mut is_overdrawn = false;
+        // The length of the value at the last reservation for it. That one also serves while the value at most doubles.
+        let mut reserved_bytes = 0;
         let is_in_doubt = round.is_in_doubt();
         if round.settlement.has_applied() {
             return Ok(round.tasks.len());
@@ -401,10 +403,16 @@ impl<'a, D: Disk> Batch<'a, D> {
                 return if may_end { Ok(at) } else { Err(halt) };
             }
             event_bytes += task.events.bytes();
-            if at == 0 && !self.reserve_for_value(core, task, is_in_doubt) {
-                // The next run replaces this reply, and does not count the command again.
-                task.reply = failures::reply(Failure::Busy).into();
-                return Ok(0);
+            let value_bytes = self.change.value_bytes();
+            if core.reservations.is_large(value_bytes) && value_bytes > 2 * reserved_bytes {
+                if !self.reserve_for_value(core, task, is_in_doubt) {
+                    // The next run replaces this reply, and does not count the command again.
+                    task.reply = failures::reply(Failure::Busy).into();
+                    // Only the first task of a batch can wait for memory.
+                    task.is_solo |= at > 0;
+                    return Ok(0);
+                }
+                reserved_bytes = value_bytes;
             }
             if let (TaskKind::Run(_), Some(to)) = (task.kind, task.command().map(|command| command.to))
                 && !core.reservations.try_reserve(to, task.reply.len(), REPLY_COPIES)
@@ -422,14 +430,10 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Reserves the memory of a long value that a short command has made, as a script can. Returns false if the command has to
-    /// wait, and run again. A batch writes one value, so only its first command reserves.
-    #[inline(always)]
+    /// wait, and run again.
+    #[cold]
     fn reserve_for_value(&mut self, core: &mut Core, task: &Task, is_in_doubt: bool) -> bool {
-        let Change::Set { value, .. } = &self.change else { return true };
-        let bytes = value.bytes(&[]).len();
-        if !core.reservations.is_large(bytes) {
-            return true;
-        }
+        let bytes = self.change.value_bytes();
         let (TaskKind::Run(_), Some(command)) = (task.kind, task.command()) else { return true };
         if bytes <= command.bytes() || core.reservations.try_reserve(command.to, bytes, self.mode.record_copies()) {
             return true;

@@ -223,6 +223,10 @@ impl<D: Disk> Execution<D> {
                 let change = batch.change;
                 let tree = batch.source.take_tree();
                 local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
+                if change.collection().is_none() && core.reservations.is_large(change.value_bytes()) {
+                    // A long string counts only with its growth, or writes to it could share no batch.
+                    local.bytes += change.value_bytes().saturating_sub(batch.source.key.engine.record_bytes(key));
+                }
                 let events = core.collections.events.take();
                 local.bytes += events.bytes();
                 let mut open =
@@ -326,6 +330,7 @@ impl<D: Disk> Execution<D> {
             return Err(Blocked::NoRoom);
         }
         let stored = EngineKey::new(self.store.engine_mut(), key, now_ms);
+        let value_bytes_before = open.change.value_bytes();
         let has_run = {
             let mut batch =
                 Batch::new(core, Base::Engine(open.conflicts), stored, &mut self.trees, &mut self.observers);
@@ -336,6 +341,8 @@ impl<D: Disk> Execution<D> {
             open.tree = batch.source.take_tree();
             has_run
         };
+        // A short command can make a long value, as SETRANGE and scripts do.
+        self.local.bytes += open.change.value_bytes().saturating_sub(value_bytes_before);
         if !has_run {
             if let Some(tree) = &mut open.tree {
                 tree.obstacle = Default::default();

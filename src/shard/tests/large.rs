@@ -1,8 +1,11 @@
 //! Requests too large for a store, a link or a core: refused with a clear error, before any irreversible step.
 
+use std::sync::Arc;
+
 use super::nodes::{Fleet, context_in, node_id};
 use super::{bulk, limits};
 use crate::limits::{REMOTE_ASKED_MAX, REMOTE_REPLY_BYTES_MAX, REMOTE_SERVED_MAX};
+use crate::node::shared::memory_budget::Reservation;
 use crate::peers::core_inbox::PeerCore;
 
 const TOO_LONG: &str =
@@ -168,6 +171,30 @@ fn a_core_does_not_sleep_between_the_parts_of_a_long_message() {
 }
 
 #[test]
+fn a_command_that_makes_a_long_value_behind_another_waits_for_memory_and_takes_effect_once() {
+    let script = "EVAL return(redis.call('append',KEYS[1],string.rep('x',100000))) 1 k";
+    for command in ["SETRANGE k 100000 x", script] {
+        let mut fleet = Fleet::new(3, 1);
+        let client = fleet.nodes[0].connect(0);
+        assert_eq!(fleet.ask((0, client), "EVAL return(1) 0; SET other 1"), [":1|", "+OK|"]);
+        let budget = Arc::clone(&fleet.nodes[0].node.memory_budget);
+        budget.set_capacity(512 << 10);
+        let mut other = Reservation::empty(&budget);
+        other.set(512 << 10);
+        fleet.nodes[0].say(client, &format!("APPEND k a; {command}; APPEND k b"));
+        for _ in 0..200 {
+            fleet.turn();
+        }
+        assert_eq!(fleet.nodes[0].replies(client), [":1|"], "{command}");
+        assert!(budget.has_waiters());
+        drop(other);
+        fleet.settle();
+        assert_eq!(fleet.nodes[0].replies(client), [":100001|", ":100002|"]);
+        assert_eq!(budget.reserved_bytes(), 0);
+    }
+}
+
+#[test]
 fn one_pipeline_of_scans_does_not_take_all_places_on_other_nodes() {
     let mut fleet = Fleet::new(2, 1);
     let client = fleet.nodes[0].connect(0);
@@ -232,7 +259,8 @@ fn a_core_that_waits_for_others_as_much_as_it_may_says_so() {
     fleet.nodes[0].turn(0);
     // Waiting commands use up the remaining capacity.
     let slots: Vec<String> = (0..64).map(|partition| format!("CLUSTER COUNTKEYSINSLOT {}", partition * 16)).collect();
-    fleet.nodes[0].say(waiting[0], &slots.join(";"));
+    let asker_of_slots = fleet.nodes[0].connect(0);
+    fleet.nodes[0].say(asker_of_slots, &slots.join(";"));
     fleet.nodes[0].turn(0);
     fleet.nodes[0].say(client, "DBSIZE; KEYS *; RANDOMKEY; SCAN 0 COUNT 1000; PING");
     let mut said = Vec::new();
