@@ -91,7 +91,7 @@ fn a_listing_without_room_to_wait_is_refused() {
     // It asks only one replica, which parses the count after the wait.
     let long_listing = format!("CLUSTER GETKEYSINSLOT 0 {}", "z".repeat(60_000));
     // One connection's commands in flight cannot fill the room.
-    let mut replies = list_after_copy(&mut world, "k:b", &long_listing, 3, 100);
+    let mut replies = list_after_copy(&mut world, "k:b", &long_listing, 8, 100);
     replies.sort();
     replies.dedup();
     let [refusal, answer] = &replies[..] else { panic!("{replies:?}") };
