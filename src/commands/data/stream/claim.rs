@@ -129,13 +129,18 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         group.last_delivered_id = claims.options.last_id;
         claims.edits.put(Record::Group(group));
     }
-    let find = |id: StreamId| both(stream.entry(id), stream.pending(group.name, id));
-    // One fetch brings all missing pages. The results for a million ids would take too much memory to keep.
-    Missing::gather(ids.iter().map(|id| find(*id).map(drop)))?;
     // An id may be named twice.
     let (mut latest, mut repeated_bytes) = (BTreeMap::new(), 0);
+    // One fetch brings all missing pages. The results for a million ids would take too much memory to keep.
+    let mut missing = Missing::default();
     for &id in &ids {
-        let (entry, stored) = find(id)?;
+        let (entry, stored) = match both(stream.entry(id), stream.pending(group.name, id)) {
+            Ok(found) => found,
+            Err(Missing(pages)) => {
+                missing.0.extend(pages);
+                continue;
+            }
+        };
         if let Some(new) = claims.claim(entry, latest.get(&id).copied().or(stored))
             && latest.insert(id, new).is_some()
         {
@@ -145,6 +150,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         // Each id adds the names of the group and the consumer twice, so a short command can ask for gigabytes.
         check_growth(claims.edits.added_bytes(), call.scope.value_bytes_max)?;
     }
+    Missing::gather(std::iter::once(Err(missing)))?;
     claims.write_claimed(&mut call.reply)?;
     let needs_room = claims.consumer.needs_room(stream, claims.options.is_forced, call.scope.value_bytes_max)?;
     let is_new_consumer = claims.consumer.is_new;

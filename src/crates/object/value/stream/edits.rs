@@ -6,6 +6,8 @@ use crate::value::{CollectionMut, CollectionType, Element, collection_of, pack};
 
 /// Each splice moves a packed stream, so more edits rebuild it.
 const SPLICES_MAX: usize = 16;
+/// Replaced edits are dropped whenever the edits have doubled, and have grown by this number.
+const UNCOMPACTED_EDITS_MIN: usize = 64;
 
 /// New and removed records. The last edit of a key counts.
 #[derive(Debug, Default)]
@@ -13,8 +15,10 @@ pub struct Edits {
     /// The key of each edit, and the value of a new record behind it. One command may make a million edits, and an allocation
     /// for each would take four times the memory.
     bytes: Vec<u8>,
-    /// In the order in which they were made.
+    /// A later edit of a key has a greater `start`.
     edits: Vec<Edit>,
+    /// Their number after the replaced ones were last dropped.
+    compacted_edits: usize,
     added_bytes: usize,
 }
 
@@ -49,9 +53,32 @@ impl Edits {
 
     /// Appends a record's key, and returns the edit that removes it.
     fn push_key(&mut self, record: Record<'_>) -> Edit {
+        if self.edits.len() >= 2 * self.compacted_edits + UNCOMPACTED_EDITS_MIN {
+            self.drop_replaced();
+        }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(record.key().bytes());
         Edit { start, key_bytes: to_u32(self.bytes.len() - start), record_bytes: 0 }
+    }
+
+    /// Keeps only the last edit of each key. A command may name one id a million times.
+    fn drop_replaced(&mut self) {
+        let mut last_edits = self.last_edits();
+        self.compacted_edits = last_edits.len();
+        if last_edits.len() == self.edits.len() {
+            return;
+        }
+        let mut bytes = Vec::new();
+        self.added_bytes = 0;
+        for edit in &mut last_edits {
+            let start = std::mem::replace(&mut edit.start, bytes.len());
+            bytes.extend_from_slice(&self.bytes[start..][..edit.key_bytes.max(edit.record_bytes) as usize]);
+            if edit.record_bytes > 0 {
+                self.added_bytes += edit.record_bytes as usize + Element::OVERHEAD_BYTES;
+            }
+        }
+        self.bytes = bytes;
+        self.edits = last_edits;
     }
 
     /// Writes a pending entry in place of `old`, and updates the index by consumer.
@@ -127,5 +154,33 @@ impl Edits {
         merged.extend(view.range(done..view.len()));
         let merged = pack(CollectionType::List, merged.iter().copied());
         packed.splice(0..view.len(), collection_of(&merged).expect("it was just packed").iter());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::value::stream::StreamId;
+
+    #[test]
+    fn repeated_edits_take_the_room_of_the_last_ones_and_those_count() {
+        let pending = |id, deliveries| Pending::new(b"group", StreamId::new(id, 0), b"consumer", 1, deliveries);
+        let mut repeated = Edits::default();
+        let mut last = Edits::default();
+        for deliveries in 1..=1000 {
+            repeated.put_pending(pending(1, deliveries), None);
+            repeated.put_pending(pending(2, deliveries), None);
+            repeated.remove_pending(pending(2, deliveries));
+        }
+        last.put_pending(pending(1, 1000), None);
+        last.remove_pending(pending(2, 1000));
+        assert!(repeated.bytes.len() < 40 * last.bytes.len() && repeated.added_bytes() < 40 * last.added_bytes());
+        let [repeated_edits, last_edits] = [&repeated, &last].map(Edits::last_edits);
+        assert!(
+            repeated_edits
+                .iter()
+                .map(|edit| repeated.resolve(edit))
+                .eq(last_edits.iter().map(|edit| last.resolve(edit)))
+        );
     }
 }
