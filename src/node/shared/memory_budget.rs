@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::page_budget;
 use super::request_budget::RequestBudget;
 use crate::config::Config;
 
@@ -131,6 +132,7 @@ pub(crate) struct MemoryBudget {
     limit_bytes: AtomicUsize,
     floor_bytes: AtomicUsize,
     command_bytes_max: usize,
+    /// The size of the larger cache: that of records, or that of pages.
     cache_bytes: AtomicUsize,
     /// All other memory that counts against the limit.
     pub(crate) stored: Sum,
@@ -177,7 +179,7 @@ impl MemoryBudget {
             limit_bytes: limit_bytes.into(),
             floor_bytes: (limit_bytes / FLOOR_SHARE).max(FLOOR_BYTES_MIN).into(),
             command_bytes_max: limit_bytes.saturating_sub(cache_bytes).max(COMMAND_BYTES_MIN),
-            cache_bytes: cache_bytes.into(),
+            cache_bytes: cache_bytes.max(limit_bytes / page_budget::MEMORY_SHARE as usize).into(),
             stored: Sum::default(),
             gathered: Sum::default(),
             unread: Sum::default(),
@@ -455,6 +457,9 @@ mod tests {
         let budget = MemoryBudget::new(256 * MIB, 64 * MIB);
         budget.stored.update(&mut 0, 300 * MIB);
         assert_eq!([0, 16, 17].map(|mib| budget.needs_cache_memory(mib * MIB)), [false, false, true]);
+        let without_read_cache = MemoryBudget::new(256 * MIB, 0);
+        without_read_cache.stored.update(&mut 0, 300 * MIB);
+        assert_eq!([8, 9].map(|mib| without_read_cache.needs_cache_memory(mib * MIB)), [false, true]);
     }
 
     #[test]

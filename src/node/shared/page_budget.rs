@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The budget is this share of `memory-limit`.
-const MEMORY_SHARE: u64 = 8;
+pub(super) const MEMORY_SHARE: u64 = 8;
 
 /// The bytes of one core, on a cache line of their own.
 #[derive(Debug, Default)]
