@@ -115,6 +115,16 @@ pub(crate) struct KeyResult {
     pub(crate) writers: Vec<u64>,
 }
 
+impl KeyResult {
+    /// About the length of its new value, or of its tree's new root.
+    pub(crate) fn written_bytes(&self) -> usize {
+        match &self.tree {
+            Some(open) if self.change.is_of_tree() => open.tree.log_bytes(),
+            _ => self.change.value_bytes() + self.kept_value.as_ref().map_or(0, Vec::len),
+        }
+    }
+}
+
 /// What the transactions up to some point have used.
 #[derive(Debug, Clone, Copy, Default)]
 struct Prefix {

@@ -14,6 +14,7 @@
 //! Invariant: every transaction ends once, and runs again only if its earlier attempts cannot take effect.
 
 mod batch_memory;
+mod byte_window;
 mod cleanup;
 mod commit_records;
 mod coordinator;

@@ -6,6 +6,7 @@ use super::nodes::{Fleet, context_in, node_id};
 use super::{bulk, limits};
 use crate::limits::{REMOTE_ASKED_MAX, REMOTE_REPLY_BYTES_MAX, REMOTE_SERVED_MAX};
 use crate::node::shared::memory_budget::Reservation;
+use crate::node::telemetry::metrics::Metric;
 use crate::peers::core_inbox::PeerCore;
 
 const TOO_LONG: &str =
@@ -194,14 +195,50 @@ fn a_command_that_makes_a_long_value_behind_another_waits_for_memory_and_takes_e
     }
 }
 
+/// Takes so many of its places for the commands of other nodes. The asker does not know their tokens, so their replies are nobody's.
+fn occupy_second_node(fleet: &mut Fleet, places: usize) -> Vec<u32> {
+    let asker = PeerCore { node: node_id(0), core: 0 };
+    let remote = &mut fleet.nodes[1].cores[0].shard.routing.parts;
+    (0..places as u64).map(|token| remote.serve(asker, 1 << 40 | token)).collect()
+}
+
+#[test]
+fn a_quorum_read_leaves_the_core_only_with_very_many_arguments() {
+    let mut fleet = Fleet::new(3, 1);
+    let client = fleet.nodes[0].connect(0);
+    fleet.nodes[0].cores[0].shard.core.slices.arguments_max = 4;
+    assert_eq!(fleet.ask((0, client), "SADD k a"), [":1|"]);
+    for (members, long_commands) in [(30, 0), (50, 1)] {
+        let replies = fleet.ask((0, client), &format!("SMISMEMBER k{}", " a".repeat(members)));
+        assert_eq!(replies, [format!("*{members}|{}", ":1|".repeat(members))]);
+        assert_eq!(fleet.nodes[0].cores[0].shard.core.counts.get(Metric::LongCommands), long_commands);
+    }
+}
+
+#[test]
+fn a_transaction_writes_its_long_values_one_after_the_other() {
+    let mut fleet = Fleet::new(3, 1);
+    let client = fleet.nodes[0].connect(0);
+    // A window then has 128 KiB.
+    fleet.nodes[0].cores[0].shard.core.reservations.large_bytes = 1 << 10;
+    fleet.nodes[0].say(client, "MULTI; SETRANGE a 199999 x; SETRANGE b 199999 x; SETRANGE c 199999 x; EXEC");
+    let mut most_bytes = 0;
+    for _ in 0..300 {
+        fleet.turn();
+        most_bytes = most_bytes.max(fleet.nodes[0].cores[0].shard.links.totals().queued_bytes);
+    }
+    fleet.settle();
+    assert_eq!(fleet.nodes[0].replies(client)[4], format!("*3|{}", ":200000|".repeat(3)));
+    assert!((1..500_000).contains(&most_bytes), "{most_bytes} bytes have waited for the two other replicas");
+    assert!(fleet.nodes[0].cores[0].shard.execution.transactions.is_idle(), "all intents are cleaned up");
+}
+
 #[test]
 fn one_pipeline_of_scans_does_not_take_all_places_on_other_nodes() {
     let mut fleet = Fleet::new(2, 1);
     let client = fleet.nodes[0].connect(0);
     assert_eq!(fleet.ask((0, client), "SET k v; DBSIZE"), ["+OK|", ":1|"]);
-    let asker = PeerCore { node: node_id(0), core: 0 };
-    let remote = &mut fleet.nodes[1].cores[0].shard.routing.parts;
-    let parts: Vec<u32> = (100..REMOTE_SERVED_MAX as u64).map(|token| remote.serve(asker, 1 << 40 | token)).collect();
+    let parts = occupy_second_node(&mut fleet, REMOTE_SERVED_MAX - 100);
     fleet.nodes[0].say(client, &"SCAN 0 COUNT 1000;".repeat(300));
     let mut said = Vec::new();
     for _ in 0..5000 {
@@ -222,10 +259,7 @@ fn a_core_that_is_at_work_for_others_as_much_as_it_may_says_so() {
     let mut fleet = Fleet::new(2, 1);
     let client = fleet.nodes[0].connect(0);
     assert_eq!(fleet.ask((0, client), "SET k v; DBSIZE"), ["+OK|", ":1|"]);
-    // Tokens that the asker does not know: replies to them are nobody's.
-    let asker = PeerCore { node: node_id(0), core: 0 };
-    let remote = &mut fleet.nodes[1].cores[0].shard.routing.parts;
-    let parts: Vec<u32> = (0..REMOTE_SERVED_MAX as u64).map(|token| remote.serve(asker, 1 << 40 | token)).collect();
+    let parts = occupy_second_node(&mut fleet, REMOTE_SERVED_MAX);
     fleet.nodes[0].say(client, "DBSIZE; KEYS *; RANDOMKEY; SCAN 0 COUNT 1000; GET k");
     let mut said = Vec::new();
     for _ in 0..1000 {

@@ -15,6 +15,7 @@ use annulus_object::value::transaction::{BatchId, CommitRecord};
 use annulus_object::{Dot, KeyMap};
 
 use super::Transactions;
+use super::byte_window::ByteWindow;
 use super::commit_records::RecordChange;
 use super::message::{BatchRef, Message};
 use crate::commands::consistency::{ClientOptions, Count};
@@ -55,6 +56,8 @@ pub(super) struct Cleanup {
     pub(super) waiter: CleanupWaiter,
     /// The key's object with the after-image in the intent's place, if the participant has kept that. It may be out of date.
     pub(super) resolved: Option<Vec<u8>>,
+    /// 0 unless this core has written the intent.
+    pub(super) intent_bytes: usize,
 }
 
 struct Delayed {
@@ -93,6 +96,9 @@ pub(super) struct Cleanups {
     ready: VecDeque<Box<Cleanup>>,
     /// Those of large batches.
     bulk: VecDeque<Box<Cleanup>>,
+    /// Those of long intents that wait for room in `long_writes`. No other cleanup waits for them.
+    long: VecDeque<Box<Cleanup>>,
+    long_writes: ByteWindow,
     in_flight: usize,
     /// Those in flight that have no task.
     lone: KeyMap<Box<Cleanup>>,
@@ -108,6 +114,7 @@ impl Cleanups {
         self.delayed.is_empty()
             && self.ready.is_empty()
             && self.bulk.is_empty()
+            && self.long.is_empty()
             && self.in_flight == 0
             && self.entries.is_empty()
     }
@@ -156,7 +163,7 @@ impl Cleanups {
     }
 
     pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter) {
-        self.ready.push_back(Box::new(Cleanup { key, waiter, resolved: None }));
+        self.ready.push_back(Box::new(Cleanup { key, waiter, resolved: None, intent_bytes: 0 }));
     }
 
     /// The task of a cleanup, which the caller queues.
@@ -198,6 +205,7 @@ impl Transactions {
     pub(in crate::shard::execution) fn on_cleanup_ended(&mut self, hash: u128, waiter: CleanupWaiter, is_clean: bool) {
         self.cleanups.checkpoints.remove(&hash);
         self.cleanups.in_flight -= 1;
+        self.cleanups.long_writes.remove(hash);
         self.report_cleanup(waiter, is_clean);
     }
 
@@ -260,6 +268,16 @@ impl Transactions {
         }
     }
 
+    fn next_cleanup(&mut self, core: &Core) -> Option<Box<Cleanup>> {
+        while let Some(cleanup) = self.cleanups.ready.pop_front().or_else(|| self.next_bulk_cleanup()) {
+            if !core.reservations.is_large(cleanup.intent_bytes) {
+                return Some(cleanup);
+            }
+            self.cleanups.long.push_back(cleanup);
+        }
+        if self.cleanups.long_writes.is_full(core) { None } else { self.cleanups.long.pop_front() }
+    }
+
     /// The cleanup of a locked key waits for the end of that lock. The next attempt of a large batch may hold its keys for
     /// many seconds, and their cleanups would leave no room for any other.
     fn next_bulk_cleanup(&mut self) -> Option<Box<Cleanup>> {
@@ -298,9 +316,9 @@ impl<D: Disk> Execution<D> {
     pub(super) fn begin_cleanups(&mut self, core: &Core) {
         self.transactions.ready_due_cleanups(core, &self.tasks);
         while self.transactions.cleanups.in_flight < IN_FLIGHT_MAX
-            && let Some(mut cleanup) =
-                self.transactions.cleanups.ready.pop_front().or_else(|| self.transactions.next_bulk_cleanup())
+            && let Some(mut cleanup) = self.transactions.next_cleanup(core)
         {
+            self.transactions.cleanups.long_writes.add(core, cleanup.key.hash, cleanup.intent_bytes);
             let resolved = cleanup.resolved.take();
             if self.try_clean_alone(core, &cleanup.key.borrow(), resolved) {
                 let cleanups = &mut self.transactions.cleanups;

@@ -20,6 +20,7 @@ use crate::bugs;
 use crate::commands::transaction::{KeyResult, KeyUse};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::execution::transaction::byte_window::ByteWindow;
 use crate::shard::execution::transaction::locks::{Held, PrepareRequest, Vote};
 use crate::shard::execution::transaction::message::Message;
 use crate::shard::execution::watches::GAP_US;
@@ -70,6 +71,7 @@ pub(super) struct Votes {
     has_changes: bool,
     step: Step,
     in_flight: usize,
+    preparing: ByteWindow,
     /// The keys that this step has yet to prepare, and those that wait for `PrepareWatched`.
     unprepared: Vec<(u128, KeyResult)>,
     postponed: Vec<(u128, KeyResult)>,
@@ -112,6 +114,7 @@ impl Votes {
             has_changes,
             step: Step::Prepare,
             in_flight: 0,
+            preparing: ByteWindow::default(),
             unprepared,
             postponed,
             watched,
@@ -148,6 +151,7 @@ impl Votes {
 
     pub(super) fn count(&mut self, core: &mut Core, hash: u128, vote: Vote, tolerates_races: bool) {
         self.in_flight -= 1;
+        self.preparing.remove(hash);
         match vote.held {
             Held::NoLonger => {}
             Held::Unwritten if bugs::READS_VALIDATED_BEFORE_INTENTS.is_on() => self.unvalidated.push(hash),
@@ -171,10 +175,10 @@ impl Votes {
             if self.veto.is_some() {
                 return self.next_unlock();
             }
-            if self.in_flight >= WINDOW {
+            if self.in_flight >= WINDOW || self.preparing.is_full(core) {
                 return None;
             }
-            if let Some(request) = self.next_request() {
+            if let Some(request) = self.next_request(core) {
                 self.in_flight += 1;
                 return Some(request);
             }
@@ -194,8 +198,9 @@ impl Votes {
         }
     }
 
-    fn next_request(&mut self) -> Option<(u128, Message)> {
+    fn next_request(&mut self, core: &Core) -> Option<(u128, Message)> {
         if let Some((hash, result)) = self.unprepared.pop() {
+            self.preparing.add(core, hash, result.written_bytes());
             let request = Box::new(PrepareRequest { id: self.id, result, holds_rewrites: self.holds_rewrites });
             return Some((hash, Message::Prepare { hash, request }));
         }

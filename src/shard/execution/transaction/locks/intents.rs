@@ -53,6 +53,7 @@ pub(super) struct Voting {
     writers: Vec<u64>,
     /// See [`OwnWrite::absent_from_ms`].
     absent_from_ms: u64,
+    intent_bytes: usize,
     /// Only on an own copy, which is small and has no siblings.
     after: Option<AfterImage>,
 }
@@ -208,7 +209,7 @@ impl<D: Disk> Execution<D> {
         let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
         let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
         let after = (*kind == LockKind::OwnCopy).then(|| AfterImage::new(image, context.clone()));
-        *voting = Some(Voting { writers, absent_from_ms, after });
+        *voting = Some(Voting { writers, absent_from_ms, intent_bytes: intent.len(), after });
         // The protocol makes several more copies of a large value.
         drop(change);
         self.write_under_lock(
@@ -338,7 +339,8 @@ impl<D: Disk> Execution<D> {
             }
         }
         self.transactions.outcomes.remember(id, outcome_of(decision));
-        let cleanup = Cleanup { key: OwnedKey::of(&held.round.target().key), waiter, resolved };
+        let intent_bytes = held.voting.as_ref().map_or(0, |voting| voting.intent_bytes);
+        let cleanup = Cleanup { key: OwnedKey::of(&held.round.target().key), waiter, resolved, intent_bytes };
         self.transactions.cleanups.schedule(core, cleanup, is_large);
         self.end_lock(core, &held);
     }
