@@ -101,7 +101,7 @@ impl LocalBatches {
         round.tasks[0].progress.as_ref().is_some_and(|progress| progress.failed_commits != self.failed_commits)
     }
 
-    pub(super) fn open_bytes(&self) -> usize {
+    pub(in crate::shard) fn open_bytes(&self) -> usize {
         self.bytes
     }
 

@@ -167,6 +167,26 @@ fn a_short_command_reserves_the_memory_of_the_value_that_it_pads() {
 }
 
 #[test]
+fn a_standalone_node_counts_the_long_values_that_its_open_batches_make() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    let mut open_bytes = |commands: &str| {
+        cluster.say(client, commands);
+        cluster.begin(0);
+        cluster.arrive(client);
+        let bytes = cluster.cores[0].shard.execution.local.open_bytes();
+        cluster.end(0);
+        cluster.settle();
+        bytes
+    };
+    assert!(open_bytes("RPUSH a 1; RPUSH a 2; DEL a; SETRANGE a 199999 x") >= 200_000);
+    assert!(
+        open_bytes("SETBIT a 1 1; SETBIT a 2 1; SETBIT a 3 1") < 1000,
+        "a string that does not grow shares its batch"
+    );
+}
+
+#[test]
 fn a_long_exists_counts_each_mention_of_a_key_and_reads_it_once_in_a_window() {
     let mut cluster = Cluster::new(2, 1 << 20);
     let client = cluster.connect(0);
