@@ -291,13 +291,16 @@ impl LayeredKey {
         let usage = self.usage();
         let Self { layers: [Layer { change, .. }, ..], mut locked, additions, readers, writers, .. } = self;
         assert!(!change.is_of_tree() || locked.source.tree.is_some(), "no tree is lent out");
-        let kept_value = locked.source.take_value().filter(|_| matches!(change, Change::Expiry(_)));
+        let stored = locked.source.take_value();
+        let stored_bytes = stored.as_ref().map_or(0, Vec::len);
+        let kept_value = if matches!(change, Change::Expiry(_)) { stored } else { None };
         KeyResult {
             name,
             hash: locked.hash,
             usage,
             change,
             kept_value,
+            stored_bytes,
             tree: locked.source.tree,
             additions,
             readers,

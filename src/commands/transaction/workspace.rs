@@ -107,6 +107,8 @@ pub(crate) struct KeyResult {
     pub(crate) change: Change,
     /// The stored value, if only its expiry changes.
     pub(crate) kept_value: Option<Vec<u8>>,
+    /// The length of the value that was locked.
+    pub(crate) stored_bytes: usize,
     pub(crate) tree: Option<Box<OpenTree>>,
     pub(crate) additions: Option<Edits>,
     /// The clients that have read it under CLIENT TRACKING.
@@ -116,12 +118,13 @@ pub(crate) struct KeyResult {
 }
 
 impl KeyResult {
-    /// About the length of its new value, or of its tree's new root.
-    pub(crate) fn written_bytes(&self) -> usize {
-        match &self.tree {
+    /// About the length of its intent, which has the old and the new value. A key that is only read may need a rewrite.
+    pub(crate) fn intent_bytes(&self) -> usize {
+        let new_bytes = match &self.tree {
             Some(open) if self.change.is_of_tree() => open.tree.log_bytes(),
             _ => self.change.value_bytes() + self.kept_value.as_ref().map_or(0, Vec::len),
-        }
+        };
+        self.stored_bytes + new_bytes
     }
 }
 

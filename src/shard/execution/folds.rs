@@ -146,7 +146,7 @@ impl<D: Disk> Execution<D> {
         }
         if let Some((dot, _)) = Intent::find(&bytes) {
             if dot.clock.unix_ms().abs_diff(core.now.unix_ms) >= INTENT_AGE_MS {
-                self.transactions.sweep_intent(&key);
+                self.transactions.sweep_intent(&key, bytes.len());
             }
             return;
         }

@@ -263,7 +263,7 @@ impl<D: Disk> Execution<D> {
             Message::Voted { number, hash, vote } => self.transactions.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.transactions.on_decided(core, number, decision),
             Message::Finish { id, hash, decision, is_large } => self.on_finish(core, id, hash, decision, is_large),
-            Message::Clean { key, batch } => transactions.cleanups.push(*key, CleanupWaiter::Entry(batch)),
+            Message::Clean { key, batch } => transactions.cleanups.push(*key, CleanupWaiter::Entry(batch), 0),
             Message::Cleaned { number, is_clean } => self.transactions.on_cleaned(core, number, is_clean),
             Message::Inquire { id, origin } => self.transactions.on_inquire(core, answers, id, origin),
             Message::Resolved { id, outcome } => self.transactions.on_resolved(core, answers, id, outcome),

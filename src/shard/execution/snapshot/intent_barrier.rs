@@ -38,7 +38,12 @@ pub(super) async fn await_cleanups<D: Disk>(io: &ExecutionIo<D>) -> Result<Vec<u
         }
         if core.now_us() >= sweep_us {
             sweep_us = core.now_us() + SWEEP_US;
-            io.with(move |execution, _| keys.iter().for_each(|key| execution.transactions.sweep_intent(&key.borrow())))
+            io.with(move |Execution { store, transactions, .. }, _| {
+                for key in &keys {
+                    let record = store.engine_mut().describe(&key.borrow(), 0);
+                    transactions.sweep_intent(&key.borrow(), record.map_or(0, |record| record.record_bytes));
+                }
+            })
                 .await;
         }
         io.sleep(CHECK_US).await;

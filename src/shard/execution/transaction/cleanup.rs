@@ -56,7 +56,7 @@ pub(super) struct Cleanup {
     pub(super) waiter: CleanupWaiter,
     /// The key's object with the after-image in the intent's place, if the participant has kept that. It may be out of date.
     pub(super) resolved: Option<Vec<u8>>,
-    /// 0 unless this core has written the intent.
+    /// 0 if this core has neither written nor scanned the intent.
     pub(super) intent_bytes: usize,
 }
 
@@ -162,8 +162,8 @@ impl Cleanups {
         queue.push_back(cleanup);
     }
 
-    pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter) {
-        self.ready.push_back(Box::new(Cleanup { key, waiter, resolved: None, intent_bytes: 0 }));
+    pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter, intent_bytes: usize) {
+        self.ready.push_back(Box::new(Cleanup { key, waiter, resolved: None, intent_bytes }));
     }
 
     /// The task of a cleanup, which the caller queues.
@@ -220,10 +220,10 @@ impl Transactions {
     }
 
     /// Resolves an intent that the scan has found.
-    pub(in crate::shard::execution) fn sweep_intent(&mut self, key: &Key<'_>) {
+    pub(in crate::shard::execution) fn sweep_intent(&mut self, key: &Key<'_>, intent_bytes: usize) {
         let is_known = self.is_urgent(key.hash) || self.cleanups.delayed.contains_key(&key.hash);
-        if !is_known && self.cleanups.ready.len() < limits::BATCH_KEYS_MAX {
-            self.cleanups.push(OwnedKey::of(key), CleanupWaiter::Nobody);
+        if !is_known && self.cleanups.ready.len() + self.cleanups.long.len() < limits::BATCH_KEYS_MAX {
+            self.cleanups.push(OwnedKey::of(key), CleanupWaiter::Nobody, intent_bytes);
             self.is_active = true;
         }
     }
@@ -269,20 +269,25 @@ impl Transactions {
     }
 
     fn next_cleanup(&mut self, core: &Core) -> Option<Box<Cleanup>> {
-        while let Some(cleanup) = self.cleanups.ready.pop_front().or_else(|| self.next_bulk_cleanup()) {
+        loop {
+            if !self.cleanups.long_writes.is_full(core)
+                && let Some(cleanup) = self.next_unlocked(|cleanups| &mut cleanups.long)
+            {
+                return Some(cleanup);
+            }
+            let cleanup = self.cleanups.ready.pop_front().or_else(|| self.next_unlocked(|cleanups| &mut cleanups.bulk))?;
             if !core.reservations.is_large(cleanup.intent_bytes) {
                 return Some(cleanup);
             }
             self.cleanups.long.push_back(cleanup);
         }
-        if self.cleanups.long_writes.is_full(core) { None } else { self.cleanups.long.pop_front() }
     }
 
-    /// The cleanup of a locked key waits for the end of that lock. The next attempt of a large batch may hold its keys for
-    /// many seconds, and their cleanups would leave no room for any other.
-    fn next_bulk_cleanup(&mut self) -> Option<Box<Cleanup>> {
+    /// The next cleanup of a queue. That of a locked key waits for the end of the lock. The next attempt of a large batch may
+    /// hold its keys for many seconds, and their cleanups would leave no room for any other.
+    fn next_unlocked(&mut self, queue: fn(&mut Cleanups) -> &mut VecDeque<Box<Cleanup>>) -> Option<Box<Cleanup>> {
         loop {
-            let cleanup = self.cleanups.bulk.pop_front()?;
+            let cleanup = queue(&mut self.cleanups).pop_front()?;
             let hash = cleanup.key.hash;
             if !self.locks.has(hash) || self.cleanups.delayed.contains_key(&hash) {
                 return Some(cleanup);

@@ -200,7 +200,7 @@ impl Votes {
 
     fn next_request(&mut self, core: &Core) -> Option<(u128, Message)> {
         if let Some((hash, result)) = self.unprepared.pop() {
-            self.preparing.add(core, hash, result.written_bytes());
+            self.preparing.add(core, hash, result.intent_bytes());
             let request = Box::new(PrepareRequest { id: self.id, result, holds_rewrites: self.holds_rewrites });
             return Some((hash, Message::Prepare { hash, request }));
         }
