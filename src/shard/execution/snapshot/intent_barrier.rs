@@ -44,7 +44,7 @@ pub(super) async fn await_cleanups<D: Disk>(io: &ExecutionIo<D>) -> Result<Vec<u
                     transactions.sweep_intent(&key.borrow(), record.map_or(0, |record| record.record_bytes));
                 }
             })
-                .await;
+            .await;
         }
         io.sleep(CHECK_US).await;
     }

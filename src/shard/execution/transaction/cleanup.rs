@@ -275,7 +275,8 @@ impl Transactions {
             {
                 return Some(cleanup);
             }
-            let cleanup = self.cleanups.ready.pop_front().or_else(|| self.next_unlocked(|cleanups| &mut cleanups.bulk))?;
+            let cleanup =
+                self.cleanups.ready.pop_front().or_else(|| self.next_unlocked(|cleanups| &mut cleanups.bulk))?;
             if !core.reservations.is_large(cleanup.intent_bytes) {
                 return Some(cleanup);
             }
