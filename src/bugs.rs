@@ -30,6 +30,15 @@ pub(crate) const READ_SUPERSEDES_MERGE: Bug = Bug::new("read-supersedes-merge");
 
 /// One write replaces an intent and a value of DYN.PUT, so the intent's cleanup can supersede it.
 pub(crate) const CLEANUP_SUPERSEDES_MERGE: Bug = Bug::new("cleanup-supersedes-merge");
+/// A new expiry keeps a string's receipts without adding its own, so it runs again after it has taken effect.
+pub(crate) const EXPIRY_KEEPS_RECEIPTS: Bug = Bug::new("expiry-keeps-receipts");
+
+/// A write without a receipt runs again after a doubt, although the key has changed, so an INCR counts twice.
+pub(crate) const CHANGED_KEY_DENIES_WRITE: Bug = Bug::new("changed-key-denies-write");
+
+/// A node stops without a drain, so the commands that other nodes have forwarded to it end in doubt.
+pub(crate) const STOP_SKIPS_DRAIN: Bug = Bug::new("stop-skips-drain");
+
 /// A node is ready as soon as it serves, although it may have no data.
 pub(crate) const READY_BEFORE_CAUGHT_UP: Bug = Bug::new("ready-before-caught-up");
 /// A member that has returned without its data counts as complete until its new replica states arrive.
@@ -152,6 +161,9 @@ const ALL: &[Bug] = &[
     PLAIN_MULTI_RUNS_PER_KEY,
     MULTI_WITH_MESSAGE_TEARS,
     STALE_COPY_ANSWERS,
+    EXPIRY_KEEPS_RECEIPTS,
+    CHANGED_KEY_DENIES_WRITE,
+    STOP_SKIPS_DRAIN,
 ];
 
 /// The bugs of this crate, and of the crates below it.

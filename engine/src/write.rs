@@ -289,7 +289,10 @@ impl<D: Disk> Engine<D> {
     /// as to a new key.
     #[inline]
     pub fn grows_collection(&self, value: &[u8]) -> bool {
-        value::is_typed(value) && (self.is_memory() || value::is_paged(value)) && !value::only_removes(value)
+        value::is_typed(value)
+            && (self.is_memory() || value::is_paged(value))
+            && !value::only_removes(value)
+            && !value::is_string_with_receipts(value)
     }
 
     /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.

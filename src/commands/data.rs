@@ -72,7 +72,12 @@ pub(crate) fn has_expired(expires_at_ms: u64, now_ms: u64) -> bool {
 
 /// Whether one sibling is an unchanged copy of the other. A transaction may leave a copy beside its original (rule TX3).
 pub(crate) fn is_same_value(one: &SiblingRef<'_>, other: &SiblingRef<'_>) -> bool {
-    one.made_by() == other.made_by() && one.expires_at_ms == other.expires_at_ms && one.value == other.value
+    one.made_by() == other.made_by() && one.expires_at_ms == other.expires_at_ms && has_same_bytes(one, other)
+}
+
+/// Whether two siblings have equal values. The receipts of strings may differ.
+pub(crate) fn has_same_bytes(one: &SiblingRef<'_>, other: &SiblingRef<'_>) -> bool {
+    one.value.map(annulus_object::value::without_receipts) == other.value.map(annulus_object::value::without_receipts)
 }
 
 /// The siblings that have a value which has not expired, the newest first.

@@ -280,7 +280,13 @@ impl<'a> ReadObject<'a> {
     pub(crate) fn write_of(&self, change: &'a Change, value_dot: Option<Dot>) -> Option<Write<'a>> {
         match change {
             Change::None => None,
-            Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
+            Change::Expiry(expires_at_ms) => {
+                // Receipts that lack the one of this write would deny it.
+                let copy = self.rewrite();
+                let keeps_receipts = bugs::EXPIRY_KEEPS_RECEIPTS.is_on();
+                let value = if keeps_receipts { copy.value } else { copy.value.map(value::without_receipts) };
+                Some(Write { value, expires_at_ms: *expires_at_ms, ..copy })
+            }
             Change::Set { .. } => Some(Write { value_dot, ..blind_write(change, &[]) }),
             Change::Delete => self.has_value_to_delete().then_some(Write::DELETE),
             Change::SetAndDelete => Some(Write::DELETE),
@@ -393,9 +399,11 @@ fn expire_born_by(bytes: &[u8], clock: Clock, birth: fn(&SiblingRef<'_>) -> Cloc
 
 impl Source for ReadObject<'_> {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
-        Ok(self
-            .visible()
-            .map(|shown| Value { bytes: shown.value.unwrap_or_default(), expires_at_ms: shown.expires_at_ms }))
+        // Receipts belong to their key, and must not be copied to another one.
+        Ok(self.visible().map(|shown| Value {
+            bytes: value::without_receipts(shown.value.unwrap_or_default()),
+            expires_at_ms: shown.expires_at_ms,
+        }))
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {

@@ -165,6 +165,25 @@ fn a_node_serves_the_streams_of_the_fixture() {
     assert_eq!(client.words("XADD emptied 7-* n next").bytes(), b"7-8");
 }
 
+/// The fixture is a snapshot of a member, whose strings were written through several nodes.
+#[test]
+fn a_node_serves_the_strings_with_receipts_of_the_fixture() {
+    let directory = Directory::new("string-receipts-fixture");
+    let (secret, peers) = (directory.path().join("secret"), format!("127.0.0.1:{}", free_ports()));
+    crate::relayed_cluster::write_secret(&secret, "correct horse battery");
+    let flags = ["--cluster", "restored", "--peer-listen", &peers, "--secret-file", &secret.to_string_lossy()];
+    let node =
+        flags.into_iter().fold(restored("string-receipts-1", &flags[..2], &directory), Options::argument).start();
+    let mut client = node.client();
+    assert_eq!(client.words("TYPE counter"), Reply::Simple("string".into()));
+    assert_eq!(client.words("GET counter").bytes(), b"30");
+    assert_eq!(client.words("STRLEN counter").integer(), 2);
+    assert_eq!(client.words("INCR counter").integer(), 31);
+    assert_eq!(client.words("GET marked").bytes(), MARKED);
+    assert_eq!(client.words("GET lease").bytes(), b"ann");
+    assert_eq!(client.words("PEXPIRETIME lease").integer(), 4_102_444_800_000);
+}
+
 /// Each node of the fixture was killed right after its reply to one transaction. The standalone node has that only in a redo
 /// record. The member, which is the only replica, has intents and a commit record.
 #[test]

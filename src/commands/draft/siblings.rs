@@ -2,10 +2,11 @@
 
 use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::value::without_receipts;
 
 use super::{Draft, Source, string_of};
 use crate::commands::call::Stop;
-use crate::commands::data::{has_expired, is_same_value};
+use crate::commands::data::{has_expired, has_same_bytes, is_same_value};
 
 /// The strings that are concurrent with a key's shown string.
 #[derive(Debug, Clone, Default)]
@@ -30,10 +31,11 @@ pub(crate) fn rivals_among<'a>(
     rivals.sort_unstable_by_key(|rival| std::cmp::Reverse(rival.newness()));
     let is_versioned = |sibling: &SiblingRef<'_>| sibling.made_by().actor.is_versioned();
     // An older copy of the shown value differs only in its expiry.
-    let mut others = rivals.iter().filter(|rival| rival.value != shown.value);
+    let mut others = rivals.iter().filter(|rival| !has_same_bytes(rival, &shown));
+    let stored_string = |rival: &SiblingRef<'_>| without_receipts(rival.value.unwrap_or_default()).to_vec();
     SiblingValues {
         awaits_merge: others.any(|rival| is_versioned(rival) || is_versioned(&shown)),
-        hidden: rivals.iter().map(|rival| (rival.value.unwrap_or_default().to_vec(), rival.expires_at_ms)).collect(),
+        hidden: rivals.iter().map(|rival| (stored_string(rival), rival.expires_at_ms)).collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! typed value   marker 8 │ type u8 │ flags u8 │ body
-//! type 0        the bytes of a string that begins with the marker itself
+//! type 0        the bytes of a string that begins with the marker itself; with flag 64, a section of receipts and then a stored string
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
 //! types 5, 6    a page and the anchor of a large collection: see `tree`
 //! types 7, 8    an intent and a commit record: see `transaction`
@@ -12,7 +12,7 @@
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree, 8 long redo log
 //! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative;
-//!               32 a hash with field expiries: see `field_expiry`
+//!               32 a hash with field expiries: see `field_expiry`; 64 a string with receipts
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -40,7 +40,7 @@ pub mod work;
 pub use collection::{Collection, Element};
 pub use edit::{CollectionMut, MapEditor, pack};
 pub use elements::{ElementRange, Elements, Lookup};
-pub use receipts::{Outcome, Receipt, Receipts};
+pub use receipts::{Outcome, Receipt, Receipts, is_string_with_receipts, without_receipts};
 
 /// It must never change: data is stored under it.
 const MARKER: [u8; 8] = [0xFE, 0x61, 0xD3, 0x9A, 0x07, 0xC4, 0x5E, 0xB2];
@@ -53,6 +53,7 @@ const PAGED: u8 = 4;
 const STABLE: u8 = 8;
 const CUMULATIVE: u8 = 16;
 const FIELD_EXPIRIES: u8 = 32;
+const STRING_RECEIPTS: u8 = 64;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
 const INTENT_TYPE: u8 = 7;
@@ -125,6 +126,11 @@ impl<'a> TypedValue<'a> {
     fn of_typed(stored: &'a [u8]) -> Self {
         match stored[TYPE_AT..] {
             [0, 0, ..] => Self::String(&stored[BODY_AT..]),
+            [0, STRING_RECEIPTS, ..] => match receipts::split_string(stored) {
+                Some((_, string)) if !is_typed(string) => Self::String(string),
+                Some((_, escaped)) if escaped[TYPE_AT..].starts_with(&[0, 0]) => Self::String(&escaped[BODY_AT..]),
+                _ => Self::Unknown,
+            },
             _ if has_flag(stored, PAGED) => tree::type_of_root(stored).map_or(Self::Unknown, Self::Paged),
             _ => Collection::parse(stored).map_or(Self::Unknown, Self::Collection),
         }
@@ -301,6 +307,8 @@ enum Section {
 }
 
 impl Section {
+    const HEADER_BYTES: usize = 5;
+
     fn append(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         out.extend_from_slice(&[self as u8, 0, 0, 0, 0]);
         let start = out.len();

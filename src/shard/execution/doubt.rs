@@ -1,4 +1,4 @@
-//! Settles the write of a collection that has ended in doubt, by the key's `receipts`.
+//! Settles a Paxos write that has ended in doubt, by the key's `receipts`.
 //!
 //! Invariant: commands whose write is in doubt stay together, and end with the replies of the one write that took
 //! effect, or with INDOUBT.
@@ -7,18 +7,19 @@ use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
-use annulus_object::Fullness;
 use annulus_object::value::{Outcome, Receipt, Receipts};
+use annulus_object::{Clock, Fullness};
 
 use super::proposer_ids::WriteId;
 use super::request::ReplyBytes;
 use super::task::Task;
+use crate::bugs;
 use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// After this time a missing receipt proves nothing: the key may have been purged.
-const CONCLUSIVE_US: u64 = 8_000_000;
+pub(super) const CONCLUSIVE_US: u64 = 8_000_000;
 
 /// The write of a round, as far as it matters after a doubt.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,10 +27,27 @@ pub(super) enum Sent {
     /// No write, or one of the unchanged value.
     #[default]
     NoChange,
-    /// A collection with this receipt, at this time.
-    Collection(Receipt, u64),
+    /// A value with this receipt, at this time.
+    WithReceipt(Receipt, u64),
+    /// A write that has read the key up to this clock, and drops its receipts, at this time.
+    WithoutReceipt(Clock, u64),
     Deferred,
+    /// A write whose outcome no later round can tell.
     Other,
+}
+
+impl Sent {
+    /// The receipt to look for, and the time of the write. No key has that of a write without one, whose node is 0.
+    fn receipt(self) -> Option<(Receipt, u64)> {
+        match self {
+            Self::WithReceipt(receipt, sent_us) => Some((receipt, sent_us)),
+            Self::WithoutReceipt(base, sent_us) => {
+                let base = if bugs::CHANGED_KEY_DENIES_WRITE.is_on() { Clock::MAX } else { base };
+                Some((Receipt { node: 0, token: 0, base }, sent_us))
+            }
+            Self::NoChange | Self::Deferred | Self::Other => None,
+        }
+    }
 }
 
 /// A write that ended in doubt, with the replies of its tasks.
@@ -146,11 +164,11 @@ impl Settlement {
 
     /// The writes in doubt after the round has failed.
     pub(super) fn after_failure(self, core: &mut Core, failure: Failure, tasks: &VecDeque<Task>) -> Doubt {
-        let sent_us = if let Sent::Collection(_, sent_us) = self.sent { sent_us } else { core.now_us() };
+        let sent_us = self.sent.receipt().map_or(core.now_us(), |(_, sent_us)| sent_us);
         let first = || Doubt { attempts: Vec::new(), sent_us, write_id: None, fullness: self.fullness };
         let mut doubt = self.doubt.map_or_else(first, |doubt| *doubt);
         doubt.write_id = doubt.write_id.or(self.write_id);
-        if let (Sent::Collection(receipt, _), Failure::InDoubt) = (self.sent, failure) {
+        if let (Some((receipt, _)), Failure::InDoubt) = (self.sent.receipt(), failure) {
             core.counts.add(Metric::WritesRechecked, 1);
             let replies = tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect();
             doubt.attempts.push(Attempt { receipt, replies });

@@ -16,7 +16,7 @@
 //! Without a majority, deletes and expiry commands fall back to a round of a quorum read and a quorum write, and so do
 //! exact commands under `relaxed-commands`. Such a round excludes only the other commands of this core.
 //!
-//! Invariant: the commands of a key run in arrival order, and none runs again once its write was sent.
+//! Invariant: the commands of a key run in arrival order, and none runs again once its write may have taken effect.
 
 mod accept;
 mod failures;
@@ -164,11 +164,31 @@ impl Round {
         self.intent.is_some() && object.shown().and_then(|shown| shown.value).is_some_and(value::is_stable)
     }
 
-    /// Whether another round can settle its write after a doubt.
+    /// Whether it is a Paxos round of clients' commands alone.
+    fn only_runs_commands(&self) -> bool {
+        self.mode == CommitMode::Paxos && self.tasks.iter().all(|task| matches!(task.kind, TaskKind::Run(_)))
+    }
+
+    /// Whether its commands are on a string and have changed nothing, so that they can start afresh after any failure.
+    fn is_repeatable(&self) -> bool {
+        matches!(self.settlement.sent(), Sent::NoChange)
+            && self.only_runs_commands()
+            && !self.tasks.iter().any(|task| task.is_on_collection)
+    }
+
+    /// Whether another round is sure to settle its write after a doubt, unless the key is replaced meanwhile.
     fn can_settle(&self) -> bool {
         let is_on_collection = || self.mode == CommitMode::Paxos && self.tasks.iter().any(|task| task.is_on_collection);
-        matches!(self.settlement.sent(), Sent::Collection(..))
-            || matches!(self.settlement.sent(), Sent::NoChange) && is_on_collection()
+        match self.settlement.sent() {
+            Sent::WithReceipt(..) => true,
+            Sent::NoChange => is_on_collection() || self.is_repeatable(),
+            Sent::WithoutReceipt(..) | Sent::Deferred | Sent::Other => false,
+        }
+    }
+
+    /// Whether another round may settle it.
+    fn may_settle(&self) -> bool {
+        self.can_settle() || matches!(self.settlement.sent(), Sent::WithoutReceipt(..))
     }
 }
 
@@ -298,6 +318,9 @@ impl<D: Disk> Execution<D> {
         let deadline_us = queue.begin_attempt(core);
         if let Some((tasks, doubt)) = queue.take_in_doubt() {
             let round = Round { settlement: Settlement::of(doubt), ..Round::new(hash, tasks, CommitMode::Paxos) };
+            if is_closed {
+                return self.give_up_in_doubt(core, answers, &round);
+            }
             return self.read_round(core, round, deadline_us);
         }
         let first = &queue.waiting[0];

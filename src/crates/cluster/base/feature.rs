@@ -75,6 +75,8 @@ pub enum Feature {
     Cuts,
     /// The message of an `expired` event has an id, so that several nodes may announce one expiry.
     ExpiryIds,
+    /// A string may carry receipts.
+    StringReceipts,
 }
 
 impl Feature {
@@ -110,7 +112,8 @@ impl Feature {
             | Self::WriteBatches
             | Self::ConditionalAccepts
             | Self::Cuts
-            | Self::ExpiryIds => 11,
+            | Self::ExpiryIds
+            | Self::StringReceipts => 11,
         }
     }
 }

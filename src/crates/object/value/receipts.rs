@@ -1,17 +1,19 @@
 //! Receipts settle a Paxos write that ended in doubt (rule G3), like the client sessions of Raft (Ongaro 2014, section
-//! 6.3). A collection carries the receipt of the last write of each recent writer. After a doubt, the writer reads the
+//! 6.3). A value carries the receipt of the last write of each recent writer. After a doubt, the writer reads the
 //! key in a new round: its receipt is there exactly if its write is part of the key's history.
+//!
+//! A collection has its receipts in a section behind its elements, and a string in a section before its bytes.
 //!
 //! Invariant: every write that has read a clock of at least `since` has its receipt here, or a later one of its node.
 
 use annulus_base::bytes::Reader;
 
 use super::collection::HEADER_BYTES;
-use super::{Collection, Section, collection_of, is_paged};
+use super::{BODY_AT, Collection, MARKER, STRING_RECEIPTS, Section, TYPE_AT, collection_of, is_paged, is_typed};
 use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, read_clock};
 
-/// The most nodes whose receipts a collection keeps.
+/// The most nodes whose receipts a value keeps.
 const WRITERS_MAX: usize = 16;
 
 /// The identity of one write.
@@ -19,10 +21,43 @@ const WRITERS_MAX: usize = 16;
 pub struct Receipt {
     /// The node of the write's clients. It writes a key in one round at a time.
     pub node: u64,
-    /// A random number.
+    /// A random number. Its upper half is the time of the write, unless a version before 0.4 has chosen it.
     pub token: u64,
     /// The highest clock of the state that the write has read.
     pub base: Clock,
+}
+
+impl Receipt {
+    /// The token of a write at this time.
+    #[must_use]
+    pub fn token_at(unix_ms: u64, random: u64) -> u64 {
+        ((unix_ms / 1000) << 32) | (random >> 32)
+    }
+
+    fn is_older_than(&self, age_ms: u64, unix_ms: u64) -> bool {
+        ((unix_ms / 1000) as u32).abs_diff((self.token >> 32) as u32) > (age_ms / 1000) as u32
+    }
+}
+
+/// Whether a stored value is a string with receipts. A release before protocol 11 cannot read it.
+#[inline]
+#[must_use]
+pub fn is_string_with_receipts(stored: &[u8]) -> bool {
+    is_typed(stored) && stored[TYPE_AT..].starts_with(&[0, STRING_RECEIPTS])
+}
+
+/// A stored string without its receipts. Any other stored value is returned as it is.
+#[inline]
+#[must_use]
+pub fn without_receipts(stored: &[u8]) -> &[u8] {
+    if is_string_with_receipts(stored) { split_string(stored).map_or(stored, |(_, string)| string) } else { stored }
+}
+
+/// The section of a string with receipts, and the stored string behind it.
+pub(super) fn split_string(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+    let body = stored.get(BODY_AT..)?;
+    let (_, contents) = Section::all_in(body).next()?;
+    body.split_at_checked(Section::HEADER_BYTES + contents.rest().len())
 }
 
 /// The fate of a write that ended in doubt.
@@ -50,11 +85,14 @@ impl Receipts {
         Self::in_sections(collection.map(|collection| collection.sections), highest)
     }
 
-    /// The same for a stored value, which may be a root.
+    /// The same for a stored value, which may be a root or a string.
     #[must_use]
     pub fn of_stored(stored: Option<&[u8]>, highest: Clock) -> Self {
         match stored {
             Some(root) if is_paged(root) => Self::in_sections(root.get(HEADER_BYTES..), highest),
+            Some(string) if is_string_with_receipts(string) => {
+                Self::in_sections(split_string(string).map(|(section, _)| section), highest)
+            }
             _ => Self::of(stored.and_then(collection_of), highest),
         }
     }
@@ -101,6 +139,31 @@ impl Receipts {
         }
     }
 
+    /// Drops the receipts of the writes that were made more than `age_ms` before `unix_ms`.
+    pub fn drop_older_than(&mut self, age_ms: u64, unix_ms: u64) {
+        let old = self.receipts.iter().take_while(|receipt| receipt.is_older_than(age_ms, unix_ms)).count();
+        self.keep_newest(self.receipts.len() - old);
+    }
+
+    /// Whether it has the receipt of another node than this one.
+    #[must_use]
+    pub fn has_other_writer(&self, node: u64) -> bool {
+        self.receipts.iter().any(|receipt| receipt.node != node)
+    }
+
+    /// The stored form of a string with these receipts, given its stored form without any.
+    #[must_use]
+    pub fn with_string(&self, string: &[u8]) -> Vec<u8> {
+        assert!(!is_string_with_receipts(string), "a string has one section of receipts");
+        let mut stored =
+            Vec::with_capacity(BODY_AT + Section::HEADER_BYTES + 8 + 24 * self.receipts.len() + string.len());
+        stored.extend_from_slice(&MARKER);
+        stored.extend_from_slice(&[0, STRING_RECEIPTS]);
+        self.append_to(&mut stored);
+        stored.extend_from_slice(string);
+        stored
+    }
+
     /// Appends them to a collection that has none.
     pub fn append_to(&self, collection: &mut Vec<u8>) {
         let numbers = self.receipts.iter().flat_map(|receipt| [receipt.node, receipt.token, receipt.base.raw()]);
@@ -120,6 +183,39 @@ mod tests {
     fn receipts_without_since() {
         let _on = crate::mutation::switch(Some(Mutation::ReceiptsWithoutSince));
         a_missing_receipt_proves_something_only_while_the_history_is_complete();
+    }
+
+    #[test]
+    fn a_string_reads_the_same_with_and_without_receipts() {
+        use crate::value::TypedValue;
+        let receipt = Receipt { node: 1, token: 7, base: Clock::ZERO };
+        let mut receipts = Receipts::of(None, Clock::ZERO);
+        receipts.add(receipt);
+        let escaped = [&MARKER[..], &[0, 0], &MARKER, b"text"].concat();
+        for (string, bytes) in [(&b""[..], &b""[..]), (b"41", b"41"), (&escaped, &escaped[BODY_AT..])] {
+            let stored = receipts.with_string(string);
+            assert_eq!(stored.len(), string.len() + 47);
+            assert_eq!(without_receipts(&stored), string);
+            assert!(matches!(TypedValue::of(&stored), TypedValue::String(read) if read == bytes));
+            assert_eq!(Receipts::of_stored(Some(&stored), Clock::MAX).outcome(&receipt), Outcome::Applied);
+            assert!(matches!(TypedValue::of(&stored[..46]), TypedValue::Unknown));
+        }
+    }
+
+    #[test]
+    fn a_write_whose_receipt_has_aged_out_has_an_unknown_outcome() {
+        let at = |node, unix_ms| Receipt {
+            node,
+            token: Receipt::token_at(unix_ms, 7),
+            base: Clock::from_raw(10 + node).unwrap(),
+        };
+        let (old, recent) = (at(1, 1_000_000), at(2, 1_020_000));
+        let mut receipts = Receipts::of(None, Clock::ZERO);
+        receipts.add(old);
+        receipts.add(recent);
+        receipts.drop_older_than(10_000, 1_021_000);
+        assert_eq!([old, recent].map(|receipt| receipts.outcome(&receipt)), [Outcome::Unknown, Outcome::Applied]);
+        assert!(!receipts.has_other_writer(2));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::shard::execution::folds::collected;
 use crate::shard::execution::merging::add_versions;
 use crate::shard::execution::operations::WriteFacts;
 use crate::shard::execution::protocol_requests::put_request;
-use crate::shard::execution::receipts::{add_receipt, history_clock, receipts_of};
+use crate::shard::execution::receipts::{add_collection_receipt, add_receipt, history_clock, receipts_of};
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::trees::is_fence;
@@ -126,24 +126,27 @@ impl<D: Disk> Execution<D> {
         {
             add_versions(core, &mut self.proposer_ids, round, object, write_set, edits);
         }
-        if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
-            copy_for_receipt(write_set, object);
-        }
         let target = round.tasks[0].target();
-        let change = &mut write_set.change;
+        let partition = target.key.partition;
         if round.settlement.has_applied() {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
-            if let Change::Set { value: NewValue::Collection(stored), .. } = change {
-                receipts_of(self.engine(), core, target.key.partition, object).append_to(stored);
+            if let Change::Set { value: NewValue::Collection(stored), .. } = &mut write_set.change {
+                receipts_of(self.engine(), core, partition, object).append_to(stored);
             }
             return;
         }
-        let mut sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
-        if round.mode == CommitMode::Paxos {
-            let receipt = add_receipt(self.engine(), core, target.key.partition, object, change);
-            sent = receipt.map_or(sent, |receipt| Sent::Collection(receipt, core.now_us()));
+        let mut sent = if write_set.change == Change::None { Sent::NoChange } else { Sent::Other };
+        if round.only_runs_commands() {
+            sent = add_receipt(self.engine(), core, partition, object, write_set, round.is_conditional);
+        } else if round.mode == CommitMode::Paxos {
+            if !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
+                copy_for_receipt(write_set, object);
+            }
+            sent =
+                add_collection_receipt(self.engine(), core, partition, object, &mut write_set.change).unwrap_or(sent);
         } else if round.mode == CommitMode::Deferred
-            && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
+            && let Some(deferred) =
+                defer(core, target.policy, object, &write_set.change, &additions.unwrap_or_default())
         {
             sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
@@ -176,9 +179,9 @@ impl<D: Disk> Execution<D> {
         let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
         let (write, sparing) = match changed {
             Some(write) => (write, None),
-            // The write in doubt was one of a collection, so it has replaced none of these values.
+            // This write only ends the doubt, so it keeps the values that await a client's merge (rule S22).
             None if round.is_in_doubt() && object.awaits_merge() && object.has_room_for_copy() => {
-                object.rewrite_keeping_siblings()
+                object.rewrite_of_image()
             }
             None if must_fence || must_clean(&round, object) => (rewrite(), None),
             None if !must_commit(core, &round, object, reach) => {

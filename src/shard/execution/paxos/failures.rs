@@ -48,7 +48,7 @@ impl<D: Disk> Execution<D> {
         if failure == Failure::InDoubt && round.settlement.is_identified() {
             self.proposer_ids.retire(round.hash);
         }
-        if round.is_in_doubt() || failure == Failure::InDoubt && round.can_settle() {
+        if round.is_in_doubt() || failure == Failure::InDoubt && round.may_settle() && !round.is_repeatable() {
             return self.settle_later(core, answers, round, failure);
         }
         if round.is_conditional && failure != Failure::InDoubt {
@@ -66,9 +66,11 @@ impl<D: Disk> Execution<D> {
             && !mutated(Mutation::IntentReplacementNotRepeated);
         let only_follows_sets = matches!(round.settlement.sent(), Sent::NoChange)
             && round.tasks.iter().all(|task| matches!(task.kind, TaskKind::Resolve(_)));
+        let is_cleanup = matches!(first.kind, TaskKind::Cleanup(_));
+        let only_rewrites = round.intent.is_none() && round.is_repeatable();
+        let may_run_again = only_replaces_intent || only_follows_sets || only_rewrites || is_cleanup;
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
-            || failure == Failure::InDoubt
-                && (only_replaces_intent || only_follows_sets || matches!(first.kind, TaskKind::Cleanup(_)));
+            || failure == Failure::InDoubt && may_run_again;
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }
@@ -125,7 +127,9 @@ impl<D: Disk> Execution<D> {
             || failure == Failure::InDoubt && matches!(round.settlement.sent(), Sent::Other);
         // A key that merges is served without a majority, so its next commands must not wait for one.
         let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
-        if is_lost || !self.tasks.of(round.hash).may_retry(core) || !expects_majority {
+        // The rounds could outlast `shutdown-timeout` many times, and their clients have been cut off.
+        let has_time = !self.tasks.is_closed() && self.tasks.of(round.hash).may_retry(core);
+        if is_lost || !has_time || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let doubt = round.settlement.after_failure(core, failure, &round.tasks);

@@ -38,7 +38,7 @@ use crate::shard::execution::request::{ReplyBytes, Request};
 use crate::shard::execution::task::{CommitMode, Task};
 use crate::shard::execution::task_queues::TaskQueue;
 use crate::shard::execution::trees::paging;
-use crate::shard::execution::write_set::{WriteSet, copy_for_receipt, value_dot_of};
+use crate::shard::execution::write_set::{WriteSet, value_dot_of};
 use crate::shard::execution::{Answers, Execution};
 
 /// A longer reply buffer is not kept for the next command.
@@ -199,16 +199,15 @@ impl<D: Disk> Execution<D> {
         }
         let value_dot = object.visible().map(|shown| value_dot_of(core, object, &change, shown.made_by(), false));
         let mut write_set = WriteSet { change, value_dot, tree_map: None };
-        copy_for_receipt(&mut write_set, object);
-        let receipt = add_receipt(self.engine(), core, request.partition, object, &mut write_set.change);
-        let sent = receipt.map_or(Sent::Other, |receipt| Sent::Collection(receipt, core.now_us()));
+        let sent = add_receipt(self.engine(), core, request.partition, object, &mut write_set, true);
         let target = request.target();
         let write =
             write_for(target, object, &write_set.change, write_set.value_dot).expect("the change needs a write");
         let context = object.context_after_prepare(core.cluster.has_promise_reports());
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
         let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
-        let options = RequestOptions::default().with_if(RequestOptions::HAS_RECEIPT, receipt.is_some());
+        let options =
+            RequestOptions::default().with_if(RequestOptions::HAS_RECEIPT, matches!(sent, Sent::WithReceipt(..)));
         self.accept_if_unchanged(core, &put, object.latest(), options);
         (token, sent)
     }

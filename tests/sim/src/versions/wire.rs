@@ -46,6 +46,7 @@ const ANCHOR_LISTS: u32 = 10;
 const TRANSACTIONS: u32 = 10;
 const NUMBERED_SETTINGS: u32 = 11;
 const WRITE_BATCHES: u32 = 11;
+const STRING_RECEIPTS: u32 = 11;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -153,6 +154,7 @@ fn of_value(stored: Option<&[u8]>) -> u32 {
     since(COLLECTIONS, stored.is_some_and(value::is_typed))
         .max(since(TRANSACTIONS, stored.is_some_and(value::needs_protocol_10)))
         .max(since(LONG_REDO_LOGS, stored.is_some_and(value::tree::has_long_log)))
+        .max(since(STRING_RECEIPTS, stored.is_some_and(value::is_string_with_receipts)))
 }
 
 fn of_object(bytes: &[u8]) -> u32 {

@@ -12,6 +12,7 @@ use annulus_engine::Disk;
 use super::intents::{PrepareRequest, deletes_nothing};
 use super::{Grant, HeldLock, LockKind, Locks, Vote};
 use crate::bugs;
+use crate::commands::data::has_same_bytes;
 use crate::commands::draft::Change;
 use crate::commands::read_object::ReadObject;
 use crate::commands::transaction::KeyResult;
@@ -47,7 +48,9 @@ impl Relock {
         let read = ReadObject::new(&self.object, self.read_ms);
         let current = ReadObject::new(object.encoded(), self.read_ms);
         match (read.visible(), current.visible()) {
-            (Some(read), Some(current)) => read.value == current.value && read.expires_at_ms == current.expires_at_ms,
+            (Some(read), Some(current)) => {
+                has_same_bytes(&read, &current) && read.expires_at_ms == current.expires_at_ms
+            }
             // Rule TX4 judges the expiry, as if the value were not purged yet.
             (Some(read), None) => !read.is_live(now_ms) && matches!(result.change, Change::None | Change::Delete),
             (None, current) => current.is_none(),
