@@ -34,6 +34,19 @@ pub fn verify(directory: &Path) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(format!("annulus-inspect verify: {}", said(&output))) }
 }
 
+/// Compares two directories. An error lists their differences.
+pub fn diff(one: &Path, other: &Path) -> Result<(), String> {
+    let output = run(&["diff", &other.to_string_lossy(), "--values"], one);
+    if output.status.success() { Ok(()) } else { Err(format!("annulus-inspect diff: {}", said(&output))) }
+}
+
+/// The number of keys that `ls` finds.
+pub fn keys(directory: &Path) -> Result<u64, String> {
+    let output = run(&["ls", "--json"], directory);
+    let json: serde_json::Value = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+    json["totals"]["keys"].as_u64().ok_or_else(|| said(&output))
+}
+
 /// The Merkle roots computed from the files.
 pub fn roots(directory: &Path) -> Result<Roots, String> {
     let output = run(&["merkle", "--json"], directory);

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no description contains a password's hash or the key of the hashes.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -215,6 +216,36 @@ fn manifest(root: &Path, path: &Path, findings: &mut Findings) -> Result<Option<
     Ok(Some(vec![format!("{} partition files, {} segments", manifest.files.len(), manifest.segments.len())]))
 }
 
+/// The content of a small file, if that is sound. `verify` reports why it is not.
+fn content_of(listing: &Listing, kind: &Kind) -> Option<Vec<u8>> {
+    small_file(&listing.root.join(kind.name()), kind).ok()?
+}
+
+/// Where clients reach a member, if the directory tells that.
+pub(crate) fn address_of(listing: &Listing, node: u64) -> Option<String> {
+    let map = UnverifiedMembership::new(&content_of(listing, &Kind::MEMBERS)?).check().ok()?;
+    let announced = map.get(NodeId::checked(node)?)?.announced()?;
+    let host = if announced.clients.host.is_empty() { &announced.peers.host } else { &announced.clients.host };
+    Some(format!("{}:{}", text::escape(host.as_bytes()), announced.clients.port))
+}
+
+/// The partitions of which the node is no replica. None if the directory does not tell that.
+pub(crate) fn foreign_partitions(listing: &Listing) -> BTreeSet<u16> {
+    let content = content_of(listing, &Kind::REPLICA_STATES);
+    let Some((states, partitions)) = content.zip(listing.meta.as_ref()).and_then(|(it, meta)| decode_states(&it, meta))
+    else {
+        return BTreeSet::new();
+    };
+    (0..partitions).filter(|partition| states.own_state(*partition) == State::None).collect()
+}
+
+/// The replica states, and the number of partitions.
+fn decode_states(content: &[u8], meta: &NodeMeta) -> Option<(ReplicaStates, u16)> {
+    let partitions = u16::try_from(meta.partitions).ok()?;
+    let states = ReplicaStates::decode(NodeId::checked(meta.node_id)?, partitions, meta.cluster.copies, content);
+    Some((states.ok()?, partitions))
+}
+
 /// The node's identity in one line.
 pub(crate) fn identity(meta: &NodeMeta) -> String {
     format!(
@@ -252,9 +283,7 @@ fn members(content: &[u8], _: Option<&NodeMeta>) -> Option<Vec<String>> {
 
 fn replica_states(content: &[u8], meta: Option<&NodeMeta>) -> Option<Vec<String>> {
     let Some(meta) = meta else { return Some(Vec::new()) };
-    let partitions = u16::try_from(meta.partitions).ok()?;
-    let states =
-        ReplicaStates::decode(NodeId::checked(meta.node_id)?, partitions, meta.cluster.copies, content).ok()?;
+    let (states, partitions) = decode_states(content, meta)?;
     let count = |state| (0..partitions).filter(|partition| states.own_state(*partition) == state).count();
     Some(vec![format!("this node has {} complete and {} partial replicas", count(State::Whole), count(State::Part))])
 }

@@ -86,6 +86,7 @@ impl<'a> RunRef<'a> {
                 hash: found.entry.hash,
                 dot: Dot::new(found.entry.clock, found.actor),
                 kind: kind_of(found.entry.flags),
+                is_internal: found.database == annulus_object::Database::HIDDEN,
                 place: self.place(start),
                 bytes: u32::try_from(next - start).expect("a file that places can name is below 4 GiB"),
                 seen: seen_by(found.floor, found.context, found.siblings),

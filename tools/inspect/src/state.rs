@@ -76,6 +76,8 @@ pub(crate) struct Options {
 pub(crate) struct Totals {
     /// Keys with a value, or several.
     pub keys: u64,
+    /// Records with a value that are no keys of clients, such as pages.
+    pub internal: u64,
     /// Keys that are deleted.
     pub tombstones: u64,
     /// Bytes of current records in partition files.
@@ -284,7 +286,13 @@ impl Partition {
         let mut totals = Totals::default();
         for versions in self.keys() {
             let latest = joined(versions).latest();
-            *(if latest.is_none_or(|latest| latest.deletes) { &mut totals.tombstones } else { &mut totals.keys }) += 1;
+            if latest.is_none_or(|latest| latest.deletes) {
+                totals.tombstones += 1;
+            } else if versions.iter().all(|version| version.is_internal) {
+                totals.internal += 1;
+            } else {
+                totals.keys += 1;
+            }
         }
         for version in &self.current {
             let clock = version.dot.clock;

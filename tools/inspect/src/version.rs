@@ -60,6 +60,8 @@ pub(crate) struct Version {
     pub seen: Seen,
     /// The record's kind.
     pub kind: Kind,
+    /// Clients see no key: the record is a page, a transaction's record or an emptied collection.
+    pub is_internal: bool,
     /// Where its record is.
     pub place: Place,
     /// Bytes of the record.
@@ -74,6 +76,7 @@ impl Version {
             dot: record.dot(),
             seen: Seen::of_record(record),
             kind: record.kind(),
+            is_internal: matches!(record.kind(), Kind::Value | Kind::Siblings) && record.is_hidden(),
             place,
             bytes: u32::try_from(record.total_bytes()).expect("records are bounded"),
         }
@@ -165,6 +168,7 @@ mod tests {
             dot: Dot::new(clock(at), Actor::from_raw(actor)),
             seen: Seen { floor: clock(floor), ..Seen::default() },
             kind,
+            is_internal: false,
             place: Place::Log { segment: 0, offset: 0 },
             bytes: 64,
         }

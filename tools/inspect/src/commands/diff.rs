@@ -2,6 +2,9 @@
 //!
 //! Versions are compared by their dots and causal contexts. Versions with the same dot are equal unless a fault made
 //! them differ, which `--values` checks.
+//!
+//! Healthy replicas differ in two ways, which do not count: two nodes are replicas of different partitions, and each
+//! purges deleted and expired keys at its own time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -17,8 +20,8 @@ use crate::failure::Failure;
 use crate::finding::Findings;
 use crate::state::Partition;
 use crate::store::{Store, record_of};
-use crate::text;
 use crate::version::{Version, joined};
+use crate::{node_files, text};
 
 /// How to compare, and what to print.
 pub(crate) struct Options {
@@ -65,6 +68,10 @@ struct Comparison<'o> {
     b: Store,
     options: &'o Options,
     counts: [u64; 6],
+    /// The keys that differ, but are deleted, expired or absent on both sides.
+    gone: u64,
+    /// The partitions with data of which only one side is a replica.
+    unshared: usize,
     shown: usize,
     lines: Vec<Value>,
     findings: Findings,
@@ -81,12 +88,36 @@ pub(crate) fn run(a: &Path, b: &Path, options: &Options, out: &mut dyn Write) ->
     }
     let mut findings = a.findings.clone();
     findings.extend(b.findings.clone());
-    let numbers: BTreeSet<u16> = a.partitions().into_iter().chain(b.partitions()).collect();
-    let mut comparison = Comparison { a, b, options, counts: [0; 6], shown: 0, lines: Vec::new(), findings };
+    let mut numbers: BTreeSet<u16> = a.partitions().into_iter().chain(b.partitions()).collect();
+    let all = numbers.len();
+    if a.meta().zip(b.meta()).is_some_and(|(one, other)| one.node_id != other.node_id) {
+        for foreign in [&a, &b].map(|store| node_files::foreign_partitions(&store.listing)) {
+            numbers.retain(|number| !foreign.contains(number));
+        }
+    }
+    let unshared = all - numbers.len();
+    if unshared > 0 && numbers.is_empty() {
+        return Err(Failure::Usage("the two nodes are replicas of no common partition that has data".to_owned()));
+    }
+    let mut comparison =
+        Comparison { a, b, options, counts: [0; 6], gone: 0, unshared, shown: 0, lines: Vec::new(), findings };
     for number in numbers {
         comparison.compare(number, out)?;
     }
     comparison.finish(out)
+}
+
+/// Whether a side has no value of a key that has not expired.
+fn is_gone(store: &Store, partition: &Partition, versions: Option<&[Version]>) -> Result<bool, Failure> {
+    let now_ms = text::now_unix_ms();
+    for version in versions.unwrap_or_default() {
+        let bytes = store.bytes_of(partition, version)?;
+        let record = record_of(&bytes, partition.number, version);
+        if !record.is_ok_and(|record| record.siblings().all(|sibling| !sibling.is_live(now_ms))) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 impl Comparison<'_> {
@@ -108,6 +139,10 @@ impl Comparison<'_> {
                 },
             };
             let relation = self.relation(&a, &b, pair)?;
+            if relation != Relation::Same && is_gone(&self.a, &a, pair.0)? && is_gone(&self.b, &b, pair.1)? {
+                self.gone += 1;
+                continue;
+            }
             self.counts[relation as usize] += 1;
             if relation != Relation::Same && self.shown < self.options.max {
                 self.shown += 1;
@@ -199,11 +234,22 @@ impl Comparison<'_> {
         if self.options.json {
             let counts: serde_json::Map<String, Value> =
                 counts().map(|(relation, count)| (relation.words().replace(' ', "_"), count.into())).collect();
-            let all = json!({ "counts": counts, "keys": self.lines, "findings": self.findings.to_json() });
+            let all = json!({ "counts": counts, "keys": self.lines, "findings": self.findings.to_json(),
+"gone_on_both": self.gone, "unshared_partitions": self.unshared });
             writeln!(out, "{all}")?;
         } else {
             let words = counts().map(|(relation, count)| format!("{count} {}", relation.words()));
             writeln!(out, "{}", words.collect::<Vec<_>>().join(", "))?;
+            if self.gone > 0 {
+                writeln!(out, "not counted: {} keys that are deleted, expired or absent on both sides", self.gone)?;
+            }
+            if self.unshared > 0 {
+                writeln!(
+                    out,
+                    "not compared: {} partitions of which only one of the nodes is a replica",
+                    self.unshared
+                )?;
+            }
         }
         let differ = self.counts[1..].iter().any(|count| *count > 0);
         let verdict = tell(&self.findings);

@@ -48,7 +48,9 @@ pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdic
         write_partitions(&lines, out)?;
         write_log(&store.log, out)?;
         for (target, sum) in hints {
-            writeln!(out, "hints for node {target:012x}: {}, {}", sum.count, text::bytes(sum.bytes))?;
+            let address = node_files::address_of(&store.listing, target).map(|address| format!(" ({address})"));
+            let address = address.unwrap_or_default();
+            writeln!(out, "hints for node {target:012x}{address}: {}, {}", sum.count, text::bytes(sum.bytes))?;
         }
     }
     Ok(tell(&findings))
@@ -74,6 +76,7 @@ fn sum(lines: &[Line]) -> Totals {
         };
         Totals {
             keys: sum.keys + totals.keys,
+            internal: sum.internal + totals.internal,
             tombstones: sum.tombstones + totals.tombstones,
             live_in_files: sum.live_in_files + totals.live_in_files,
             live_in_log: sum.live_in_log + totals.live_in_log,
@@ -94,7 +97,10 @@ fn hints_by_target(store: &mut Store, findings: &mut Findings) -> Result<BTreeMa
     for hints in store.hint_partitions() {
         let partition = store.hints(hints, false)?;
         let totals = partition.totals();
-        let sum = Sum { count: totals.keys + totals.tombstones, bytes: totals.live_in_files + totals.live_in_log };
+        let sum = Sum {
+            count: totals.keys + totals.internal + totals.tombstones,
+            bytes: totals.live_in_files + totals.live_in_log,
+        };
         // Any record tells the partition's target.
         for version in &partition.current {
             match record_of(&store.bytes_of(&partition, version)?, partition.number, version) {
@@ -150,7 +156,15 @@ fn write_partitions(lines: &[Line], out: &mut dyn Write) -> std::io::Result<()> 
     let all = |of: fn(&Line) -> usize| lines.iter().map(of).sum::<usize>();
     let all_runs = runs(all(|line| line.counting_runs), all(|line| line.runs));
     row("all".into(), all(|line| line.files), all_runs, &total, String::new());
-    table.write(out)
+    table.write(out)?;
+    if total.internal > 0 {
+        writeln!(
+            out,
+            "{} more records are no keys: pages, records of transactions, emptied collections",
+            total.internal
+        )?;
+    }
+    Ok(())
 }
 
 fn write_log(log: &Log, out: &mut dyn Write) -> std::io::Result<()> {
@@ -202,6 +216,7 @@ fn totals_json(totals: &Totals) -> Value {
         "dead_bytes": totals.dead,
         "oldest_ms": totals.clocks.map(|clocks| clocks.0.unix_ms()),
         "newest_ms": totals.clocks.map(|clocks| clocks.1.unix_ms()),
+        "internal_records": totals.internal,
     })
 }
 

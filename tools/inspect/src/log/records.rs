@@ -13,6 +13,10 @@ use annulus_object::{Actor, Clock, Dot};
 
 use crate::version::{Place, Seen, Version};
 
+/// The bits of [`LogRecord::bytes_and_kind`] beside the length.
+const KIND_BITS: u32 = 7;
+const IS_INTERNAL: u32 = 8;
+
 /// One record.
 #[derive(Clone, Copy, Debug)]
 struct LogRecord {
@@ -58,7 +62,7 @@ impl Records {
             stamp: number,
             segment,
             block: u32::try_from(offset / RECORD_ALIGNMENT as u64).expect("segments are far below 64 GiB"),
-            bytes_and_kind: version.bytes | version.kind as u32,
+            bytes_and_kind: version.bytes | version.kind as u32 | if version.is_internal { IS_INTERNAL } else { 0 },
         };
         self.partitions.entry(partition).or_default().push(record);
     }
@@ -77,7 +81,7 @@ impl Records {
                 hash: IndexHash { high: record.high, low: record.clock_and_low as u8 },
                 dot: Dot::new(clock, actor),
                 seen,
-                kind: match record.bytes_and_kind & 15 {
+                kind: match record.bytes_and_kind & KIND_BITS {
                     2 => Kind::Tombstone,
                     3 => Kind::Siblings,
                     _ => Kind::Value,
@@ -86,7 +90,8 @@ impl Records {
                     segment: record.segment,
                     offset: u64::from(record.block) * RECORD_ALIGNMENT as u64,
                 },
-                bytes: record.bytes_and_kind & !15,
+                is_internal: record.bytes_and_kind & IS_INTERNAL != 0,
+                bytes: record.bytes_and_kind & !(KIND_BITS | IS_INTERNAL),
             }
         })
     }
