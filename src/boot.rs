@@ -12,7 +12,6 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
@@ -58,6 +57,7 @@ mod original;
 pub mod parent;
 mod peers;
 mod security;
+mod signals;
 
 use self::core::{CoreStart, RecoveredRedo};
 use self::files::Files;
@@ -65,6 +65,8 @@ use self::health::Health;
 use self::loading::Loading;
 use self::membership::{Member, PeerSockets, Running};
 use self::security::Security;
+use self::signals::Signals;
+pub(crate) use self::signals::exit_on_signal;
 use identity::{OldLayout, identify, remove_layouts_but, save, take_incarnation};
 
 /// How long binding retries a port that is in use, and at which interval.
@@ -126,8 +128,22 @@ enum Report {
 pub fn serve(config: Config) -> Result<(), BootError> {
     core::prepare_process();
     resident::watch(config.memory_limit_bytes, config.core_count());
+    anew::restore_name();
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
     panics::install();
+    let signals = Signals::watch().map_err(|error| BootError::System(format!("signals cannot be watched: {error}")))?;
+    let result = run_node(config, log, &signals);
+    let returns = matches!(result, Err(BootError::NoMember(Fatal::Returns(_))));
+    logging::flush();
+    let is_asked_to_stop = signals.on_node_ended(result.is_err() && !returns);
+    match result {
+        Err(_) if returns && is_asked_to_stop => Ok(()),
+        Err(_) if returns => Err(anew::begin()),
+        result => result,
+    }
+}
+
+fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> Result<(), BootError> {
     config.log();
     if !IS_OPTIMISED {
         tracing::warn!("{UNOPTIMISED_WARNING}");
@@ -135,6 +151,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let security = Security::read(&config)?;
     let _lock = preflight(&config)?;
     let locked_at = Instant::now();
+    config.fit_clients_into(check::raise_descriptor_limit());
     let secrets = membership::secrets(&config)?;
     original::refuse_copy(&config, secrets.as_ref())?;
     let Sockets { base, cores, peers } = bind(&config)?;
@@ -160,7 +177,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     }
     let links = peers::Links::of(&node, &meta, map.settings());
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
-    let is_asked_to_stop = watch_signals(&node, &loading)?;
+    signals.on_node_made(&node, &loading);
 
     let watchdog = Watchdog::start(node.map.cores())
         .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
@@ -215,7 +232,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     store_end(&meta_file, &ended)?;
     files.end();
     drop(http);
-    told.or_else(|error| anew::maybe_begin(error, &is_asked_to_stop))?;
+    told?;
     match ended.kept_everything {
         true => Ok(()),
         false => Err(BootError::Data("the node has ended after failed writes; its log has the cause".into())),
@@ -355,38 +372,6 @@ fn new_node(
     Ok((node, inbox))
 }
 
-/// Whether the node was started by `nohup`: then it goes on when its terminal is closed.
-fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
-}
-
-/// Starts a graceful shutdown on a signal or when the parent exits. The returned flag is set once a signal has come.
-fn watch_signals(node: &Arc<Node>, loading: &Arc<Loading>) -> Result<Arc<AtomicBool>, BootError> {
-    use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-    let hangup = (!is_hangup_ignored()).then_some(SIGHUP);
-    let mut signals = signal_hook::iterator::Signals::new([SIGTERM, SIGINT].into_iter().chain(hangup))
-        .map_err(|error| BootError::System(format!("signals cannot be watched: {error}")))?;
-    let (node, loading) = (Arc::clone(node), Arc::clone(loading));
-    let is_asked = Arc::new(AtomicBool::new(false));
-    let noted = Arc::clone(&is_asked);
-    let (of_parent, loading_of_parent) = (Arc::clone(&node), Arc::clone(&loading));
-    parent::watch(move || begin_shutdown(&of_parent, &loading_of_parent))
-        .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
-    std::thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            for signal in signals.forever() {
-                tracing::info!(signal, "asked to stop");
-                noted.store(true, Ordering::Relaxed);
-                begin_shutdown(&node, &loading);
-            }
-        })
-        .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
-    Ok(is_asked)
-}
-
 /// The start parameters that all cores share.
 #[derive(Clone)]
 struct Start {
@@ -503,7 +488,14 @@ fn print_ready(node: &Node) {
         node.listen,
         config.data.display()
     );
-    let mut out = std::io::stdout().lock();
-    // The parent may have closed the node's standard output.
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    // Standard output may be the pipe of a log whose reader has stalled.
+    let print = move || {
+        logging::flush();
+        let mut out = std::io::stdout().lock();
+        // The parent may have closed the node's standard output.
+        let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    };
+    if let Err(error) = std::thread::Builder::new().name("ready".to_owned()).spawn(print) {
+        tracing::warn!(%error, "the line `ready` is not printed, because no thread can be started");
+    }
 }

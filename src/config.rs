@@ -13,6 +13,7 @@ pub(crate) mod client;
 mod cluster;
 mod console;
 pub mod cores;
+mod descriptors;
 mod environment;
 mod event_classes;
 mod eviction;

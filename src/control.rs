@@ -19,6 +19,7 @@ mod copies;
 mod data_loss;
 mod deliver;
 mod demotion;
+mod drain;
 mod flushall;
 mod former;
 mod founding;
@@ -67,6 +68,7 @@ use copies::Copies;
 use data_loss::LossRecord;
 use deliver::Outgoing;
 use demotion::Demotion;
+use drain::Drain;
 use flushall::Flushing;
 use former::Former;
 use gathering::Gathering;
@@ -214,6 +216,7 @@ pub struct Control<H> {
     readiness: Readiness,
     losses: LossRecord,
     is_founder: bool,
+    drain: Option<Drain>,
     is_leaving: bool,
     /// The shutdown has been announced, or a fatal error has occurred.
     is_over: bool,
@@ -293,6 +296,7 @@ impl<H: Host> Control<H> {
             readiness: Readiness::default(),
             losses: LossRecord::default(),
             is_founder: founding > 0,
+            drain: None,
             is_leaving: false,
             is_over: false,
             node,
@@ -308,6 +312,7 @@ impl<H: Host> Control<H> {
             self.outgoing.next_due_us(now_us),
             self.gathering.due_us(),
             self.reports.next_due_us(),
+            self.drain_due_us(),
             self.users.replication.next_due_us(now_us),
         ];
         let wait_us = due_us.into_iter().flatten().min().map_or(u64::MAX, |due_us| due_us.saturating_sub(now_us));
@@ -339,7 +344,7 @@ impl<H: Host> Control<H> {
         Some(self.control.map().get(node)?.announced()?.version.min(self.joiner.announced().version))
     }
 
-    fn is_draining(&self) -> bool {
+    fn is_shutting_down(&self) -> bool {
         self.node.phase() == Phase::Draining
     }
 
@@ -363,7 +368,8 @@ impl<H: Host> Control<H> {
     /// Publishes the current view and wakes the cores.
     fn publish(&mut self) {
         let number = self.node.view.get().number + 1;
-        self.routing.set_members(self.control.map(), &self.reports.health.demoted);
+        self.routing.set_members(self.control.map(), &self.reports.health.avoided());
+        self.routing.set_withdrawn(&self.reports.health.withdrawn);
         let mut routes = Arc::clone(self.routing.table(self.control.holdings()));
         if self.awaits_map {
             let (config, partitions) = (&self.node.config, self.routing.ring().partitions());
@@ -407,6 +413,7 @@ impl<H: Host> Control<H> {
                 Fatal::Returns(_) => tracing::warn!("{fatal}"),
                 _ => tracing::error!("{fatal}"),
             }
+            self.node.drain.note_left();
             (self.on_fatal)(fatal);
             self.is_over = true;
         }

@@ -28,6 +28,7 @@ use crate::node::shared::abandoned_pops::AbandonedPops;
 use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
+use crate::node::shared::drain::NodeDrain;
 use crate::node::shared::event_queue::EventQueue;
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::lease_turn::LeaseTurn;
@@ -142,6 +143,7 @@ pub struct Node {
     pub(crate) defers_clients: AtomicBool,
     pub(crate) settings_lock: SettingsLock,
     pub(crate) backups: Backups,
+    pub(crate) drain: NodeDrain,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -234,6 +236,7 @@ impl Node {
             defers_clients: AtomicBool::new(false),
             settings_lock: SettingsLock::default(),
             backups: Backups::new(map.partitions()),
+            drain: NodeDrain::default(),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,
@@ -339,6 +342,16 @@ impl Node {
     /// Advances to `phase`, never backwards: a node that is asked to stop while loading never becomes ready.
     pub fn enter(&self, phase: Phase) {
         self.phase.fetch_max(phase as u8, Ordering::AcqRel);
+    }
+
+    /// Whether the node moves its work to the other members: it shuts down, or an operator has drained it.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.phase() == Phase::Draining || self.drain.is_requested()
+    }
+
+    /// Whether the node shuts down, and has told its peers so. Until then it accepts their links and serves their requests.
+    pub fn has_left(&self) -> bool {
+        self.phase() == Phase::Draining && (self.control.is_none() || self.drain.has_left())
     }
 
     /// An id for a client, unique in this process.

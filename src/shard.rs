@@ -25,6 +25,7 @@ mod clock_reports;
 pub mod core;
 mod core_part;
 mod delivery;
+mod disk_watch;
 pub mod execution;
 mod figures;
 mod housekeeping;
@@ -116,6 +117,7 @@ pub struct Shard<D: Disk> {
     /// The store's progress with cluster-wide FLUSHALLs.
     flush: CoreFlush,
     drain: Drain,
+    disk_watch: disk_watch::DiskWatch,
     /// The shutdown timeout has passed.
     has_abandoned_clients: bool,
     /// The last iteration deferred work because more input was expected. That input may never come, so the core must
@@ -154,6 +156,7 @@ impl<D: Disk> Shard<D> {
             last_slow_tick_ns: 0,
             flush: CoreFlush::default(),
             drain: Drain::No,
+            disk_watch: disk_watch::DiskWatch::default(),
             has_abandoned_clients: false,
             awaits_more: false,
             cpu_time: CpuTime::default(),

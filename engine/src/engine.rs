@@ -452,6 +452,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// A number that identifies the write of the log that is in flight, if one is.
+    pub fn log_write_in_flight(&self) -> Option<u64> {
+        let is_writing = self.wal.instances.iter().any(|log| log.in_flight.is_some());
+        is_writing.then_some(self.counts.commits + self.counts.write_failures)
+    }
+
     /// The size of the data's file system at the last check; 0 before that, and with memory durability.
     pub fn disk_total_bytes(&self) -> u64 {
         self.disk_state.total_bytes

@@ -69,6 +69,10 @@ impl DiskState {
     }
 }
 
+/// The errors of Linux for a system and for a process that have no file descriptor left.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
+
 /// Failed log writes and the resulting state.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
@@ -404,6 +408,10 @@ impl<D: Disk> Engine<D> {
     fn on_prepare_failed(&mut self, instance: usize, path: &str, error: &WorkError, now_ms: u64) {
         tracing::error!(core = self.config.core, segment = %path, %error, "a segment cannot be prepared");
         self.disk_state.prepare_after_ms[instance] = now_ms + self.config.limits.space_interval_ms;
+        if matches!(error, WorkError::Disk(DiskError::Io { errno: ENFILE | EMFILE, .. })) {
+            // The disk is sound, and a burst of connections holds the descriptors only until they are refused.
+            return;
+        }
         let is_full = matches!(error, WorkError::Disk(DiskError::Full));
         self.disk_state.is_full |= is_full;
         self.disk_state.is_failing = !is_full;

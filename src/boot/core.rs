@@ -28,8 +28,9 @@ use crate::peers::core_inbox::CoreInbox;
 use crate::shard::routing::mesh::{Doorbell, Mesh};
 use crate::shard::{Life, Shard};
 
-/// Memory of an executor's own I/O buffers: its files are off the hot path.
-const EXECUTOR_IO_BYTES: usize = 1 << 20;
+/// An executor locks this memory for each of its three rings, so it gets the least that it takes. Its files are off the hot
+/// path, and a larger buffer comes from the heap.
+const EXECUTOR_IO_BYTES: usize = 64 << 10;
 /// Entries of each of an executor's own rings.
 const EXECUTOR_RING_ENTRIES: usize = 64;
 /// How often a recovered core checks whether the others have recovered.

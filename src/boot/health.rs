@@ -56,6 +56,10 @@ impl Status for Health {
         self.node.get()?.view.get().health.catching_up
     }
 
+    fn is_drained(&self) -> bool {
+        self.node.get().is_some_and(|node| node.drain.is_requested())
+    }
+
     fn why_not_stop(&self) -> Option<&'static str> {
         let Some(node) = self.node.get() else { return Some("this node does not know its cluster yet") };
         let view = node.view.get();

@@ -16,10 +16,10 @@ use super::introduction::{Applicant, Introduced, KnownNode};
 use crate::config::Config;
 use crate::config::security::PeerEncryption;
 use crate::env::driver::now;
+use crate::node::Node;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::users_file;
 use crate::node::view::announced::announced;
-use crate::node::{Node, Phase};
 use crate::node_meta::NodeMeta;
 use crate::peers::acceptor::Acceptor;
 use crate::peers::core_inbox::CoreSender;
@@ -109,12 +109,8 @@ impl Links {
             capabilities: offered.capabilities,
         };
         let of_node = Arc::clone(node);
-        let gate = move || match of_node.phase() {
-            // Peers are accepted once every core has recovered. Their messages wait the short time until the cores
-            // serve.
-            Phase::Loading | Phase::Ready => Gate::Open,
-            Phase::Draining => Gate::Draining,
-        };
+        // Peers are accepted once every core has recovered. Their messages wait the short time until the cores serve.
+        let gate = move || if of_node.has_left() { Gate::Draining } else { Gate::Open };
         let of_node = Arc::clone(node);
         // Peers are accepted before the first view has the stored settings.
         let finalized = stored.value(Setting::FinalizedVersion).map_or(0, |_| stored.oldest_version());

@@ -20,6 +20,7 @@ pub(crate) mod backup;
 pub(crate) mod changes;
 mod cluster;
 mod copies;
+mod drain;
 pub(crate) mod keyspaces;
 mod safety;
 pub(super) mod salvage;
@@ -129,6 +130,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
 /// Runs a subcommand that has no variant of [`Command`].
 fn run_by_name(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match args[1].to_ascii_lowercase().as_slice() {
+        b"drain" => drain::run(context, args),
         b"upgrade" => upgrade::run(context, args),
         _ => {
             table::unknown_subcommand(context.out, table::lookup(args[0]).expect("it has a row"), args[1]);

@@ -167,7 +167,7 @@ pub(super) const KEYS: &[Key] = &[
         "cluster",
         "deadline",
         "a command is answered by then; one that writes a large value, a second later for every 4 MiB of \
-         it; across data centres, twelve round trips later; 10 ms to 60 s",
+         it; across data centres, twelve round trips later; a Paxos write in doubt, up to 15 times as long later; 10 ms to 60 s",
     ),
     key(
         "cluster",
@@ -189,7 +189,7 @@ pub(super) const KEYS: &[Key] = &[
          node",
     )
     .by_default("`off`"),
-    key("clients", "maxclients", "clients of the whole node"),
+    key("clients", "maxclients", "clients of the whole node; lowered at the start if file descriptors are short"),
     key("clients", "timeout", "seconds until an idle client is closed, 0 = never"),
     key("clients", "tcp-keepalive", "seconds between keep-alive probes, 0 = none; more than 32767 counts as 32767"),
     key(
@@ -292,7 +292,11 @@ pub(super) const KEYS: &[Key] = &[
         "background-load",
         "a synthetic background task on every core that always wants to run, for measurements",
     ),
-    key("cores", "shutdown-timeout", "clients that have not gone by then are cut off; 100 ms to 10 min"),
+    key(
+        "cores",
+        "shutdown-timeout",
+        "a node that stops ends its drain by then, and cuts its clients off; 100 ms to 10 min",
+    ),
     key(
         "observability",
         "log-level",

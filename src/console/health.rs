@@ -33,6 +33,10 @@ pub trait Status: Send + Sync + 'static {
     fn catching_up(&self) -> Option<&'static str> {
         None
     }
+    /// Whether an operator has drained the node.
+    fn is_drained(&self) -> bool {
+        false
+    }
     /// Why the status line forbids taking this node down.
     fn why_not_stop(&self) -> Option<&'static str> {
         Some("this node knows no other replica of its data")
@@ -54,8 +58,11 @@ pub(super) fn ready(status: &dyn Status) -> Result<(), String> {
     match status.phase() {
         Phase::Loading => return Err(status.loading()),
         Phase::Draining => return Err("draining".to_owned()),
+        Phase::Ready if status.is_drained() => return Err("draining".to_owned()),
         Phase::Ready => live(status)?,
     }
+    let hung = status.metrics().cores().iter().position(|core| core.get(Metric::DiskHangs) > 0);
+    hung.map_or(Ok(()), |core| Err(format!("the disk hangs: a write of core {core} does not end")))?;
     let read_only = status.metrics().cores().iter().position(|core| core.get(Metric::ReadOnly) > 0);
     read_only.map_or(Ok(()), |core| Err(format!("read-only: core {core} refuses writes")))?;
     status.cannot_serve().map_or(Ok(()), |why| Err(format!("cannot serve: {why}")))?;

@@ -17,6 +17,7 @@ interface Member extends Numbers<"cores" | "partitions" | "filling" | "handing_o
   needed: boolean;
   slow: boolean;
   fault: string;
+  version: string | null;
 }
 
 interface Status {

@@ -8,6 +8,7 @@
 //! every FLUSHALL that the member has reported. A restored node would otherwise serve flushed keys until gossip reaches
 //! it. Nor does a request go to a member whose replication factor differs by more than one (rule N4).
 
+mod broken_links;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use crate::bugs;
 use crate::commands::admin::changes::name_of;
 use crate::config::WhenCutOff;
 use crate::node::view::health::{CoreCondition, Fault, Health, OTHER_SECRET, TreeHealth};
+use broken_links::BrokenLinks;
 pub(super) use report::CopiesReport;
 use report::{Condition, Report};
 
@@ -65,6 +67,14 @@ struct Peer {
     /// Some core of this node has it on probation, and some core of it has this node on probation.
     is_slow: bool,
     finds_slow: bool,
+    /// It has confirmed that this node drains.
+    knows_of_drain: bool,
+}
+
+impl Peer {
+    fn is_draining(&self) -> bool {
+        self.condition.as_ref().is_some_and(|condition| condition.is_draining)
+    }
 }
 
 /// A member counts as having another secret for so long after a wrong signature.
@@ -87,6 +97,7 @@ pub(super) struct Reports {
     /// until the cores have counted the hints found at startup, which may be old.
     had_hints_for: Option<Vec<NodeId>>,
     demotion: Demotion,
+    broken_links: BrokenLinks,
     /// The time of the last wrong signature from each member's address.
     wrong_signatures: BTreeMap<NodeId, u64>,
     pub(super) health: Health,
@@ -107,7 +118,11 @@ impl Reports {
     }
 
     pub(super) fn next_due_us(&self) -> Option<u64> {
-        (!self.peers.is_empty()).then_some(self.next_us)
+        self.has_peers().then_some(self.next_us)
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        !self.peers.is_empty()
     }
 
     /// A member's last report on the replication factor, if that is from its current process and requests reach it.
@@ -146,7 +161,8 @@ impl<H: Host> Control<H> {
         if passes {
             *seen = report.own;
         }
-        peer.is_report_due |= report.wants_reply || !passes;
+        peer.is_report_due |= report.wants_reply || !passes || peer.is_draining() != report.condition.is_draining;
+        peer.knows_of_drain = report.knows_of_drain;
         (peer.has_reported, peer.flushed, peer.finds_slow) = (true, report.flushed, report.finds_slow);
         (peer.reported_us, peer.told, peer.condition) = (now_us, report.seen, Some(report.condition));
     }
@@ -193,13 +209,25 @@ impl<H: Host> Control<H> {
         let is_due = is_due || own != self.reports.own;
         self.reports.own = own;
         self.send_reports(is_due);
-        let mut health = self.assess(now_us);
+        let mut broken_links = std::mem::take(&mut self.reports.broken_links);
+        let mut health = self.assess(&mut broken_links, now_us);
+        self.reports.broken_links = broken_links;
+        health.drain_wait = self.drain_wait(&health);
         health.catching_up = self.catching_up(&health);
         if health != self.reports.health {
             self.tell_health(&health);
             self.reports.health = health;
             self.outgoing.view_is_old();
         }
+    }
+
+    /// Whether every member that could confirm this node's drain has done so.
+    pub(super) fn knows_everyone_of_drain(&self) -> bool {
+        let can_confirm = |node: NodeId, peer: &Peer| {
+            let has_drains = peer.condition.as_ref().is_some_and(|condition| !condition.version.is_empty());
+            has_drains && peer.is_routed && self.reports.health.answers(node)
+        };
+        self.reports.peers.iter().all(|(node, peer)| peer.knows_of_drain || !can_confirm(*node, peer))
     }
 
     fn sends_reports(&self, node: NodeId) -> bool {
@@ -214,6 +242,7 @@ impl<H: Host> Control<H> {
             let process = (member.generation(), member.address());
             if peer.process.replace(process).is_some_and(|before| before != process) {
                 (peer.is_checked, peer.is_report_due, peer.has_reported) = (false, true, false);
+                peer.condition.iter_mut().for_each(|condition| condition.is_draining = false);
             }
         }
         for (&node, peer) in &mut peers {
@@ -283,12 +312,14 @@ impl<H: Host> Control<H> {
         let cores = self.node.health.condition();
         let faults = [
             (self.host.has_hanging_core(), Fault::CoreHangs),
+            (cores.disk_hangs, Fault::DiskHangs),
             (cores.holds_back, Fault::HoldsBack),
             (cores.refuses_writes && !mutated(Mutation::FullReplicaCounts), Fault::RefusesWrites),
             (cores.is_damaged, Fault::Damaged),
         ];
         let fault = faults.into_iter().find(|(applies, _)| *applies).map(|(_, fault)| fault);
         let is_demoted = self.exchange_votes(&cores);
+        let is_draining = self.is_drain_announced();
         let reports = &mut self.reports;
         let known = match &reports.had_hints_for {
             None => &cores.hints_for,
@@ -318,6 +349,8 @@ impl<H: Host> Control<H> {
             trees: cores.trees,
             epoch,
             losses,
+            is_draining,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
 
@@ -337,6 +370,7 @@ impl<H: Host> Control<H> {
                 let report = Report {
                     wants_reply,
                     finds_slow,
+                    knows_of_drain: peer.is_draining(),
                     own: *stored,
                     seen,
                     checked: peer.told,
@@ -351,7 +385,7 @@ impl<H: Host> Control<H> {
         }
     }
 
-    fn assess(&self, now_us: u64) -> Health {
+    fn assess(&self, broken_links: &mut BrokenLinks, now_us: u64) -> Health {
         let (reports, mut health) = (&self.reports, Health::default());
         let mut conditions = vec![(self.own, &reports.own)];
         for (&node, peer) in &reports.peers {
@@ -380,13 +414,24 @@ impl<H: Host> Control<H> {
             health.demoted = demotion::counted(demoted.collect(), self.routing.ring().loads().count());
         }
         let is_heard = |node: &NodeId| *node == self.own || reports.peers.contains_key(node);
+        health.is_draining = self.drain.is_some();
         for (node, condition) in &conditions {
+            // This node passes its Paxos rounds on before its reports tell of its drain.
+            let is_draining = condition.is_draining || *node == self.own && health.is_draining;
+            if is_draining || condition.fault == Some(Fault::DiskHangs) {
+                health.withdrawn.push(*node);
+            }
+            if !condition.version.is_empty() {
+                health.versions.insert(*node, condition.version.clone());
+            }
+            let fault = condition.fault.or(is_draining.then_some(Fault::Draining));
             let behind = condition.hints_for.iter().copied().filter(is_heard).map(|target| (target, Fault::Behind));
             health.behind.extend(behind.clone().map(|(target, _)| target));
-            for (node, fault) in behind.chain(condition.fault.map(|fault| (*node, fault))) {
+            for (node, fault) in behind.chain(fault.map(|fault| (*node, fault))) {
                 health.faults.entry(node).and_modify(|worst| *worst = fault.min(*worst)).or_insert(fault);
             }
         }
+        health.withdrawn.sort_unstable();
         let answers =
             |node: &NodeId| reports.peers.get(node).is_some_and(|peer| peer.is_routed) && health.answers(*node);
         let reached: BTreeSet<NodeId> = reports.peers.keys().copied().filter(answers).chain([self.own]).collect();
@@ -397,7 +442,11 @@ impl<H: Host> Control<H> {
             |node| conditions.iter().any(|(from, condition)| *from != self.own && !condition.unreached.contains(node));
         let mut unresponsive = health.faults.iter().filter(|(_, fault)| **fault == Fault::Unresponsive);
         let own_link = unresponsive.find(|(node, _)| is_reached_by_another(*node)).map(|(node, _)| (self.own, *node));
-        health.broken_link = links.find(|(_, to)| reached.contains(to)).or(own_link);
+        let newest_link = links.find(|(_, to)| reached.contains(to)).or(own_link).map(broken_links::ordered);
+        broken_links.update(&conditions, |node| is_heard(&node), now_us);
+        health.broken_link = broken_links.lasting(now_us).next().or(newest_link);
+        let ends: BTreeSet<NodeId> = broken_links.lasting(now_us).flat_map(<[NodeId; 2]>::from).collect();
+        health.link_ends = ends.into_iter().collect();
         if !self.can_serve(&reached) {
             health.cut_off_since_ms = reports.health.cut_off_since_ms.or(Some(self.now().unix_ms));
         }
@@ -436,9 +485,11 @@ impl<H: Host> Control<H> {
             let address = name_of(&self.node.view.get(), *node);
             tracing::warn!(%node, address, "a member {OTHER_SECRET}");
         }
-        for (node, fault) in health.faults.iter().filter(|(_, fault)| **fault != Fault::Behind) {
-            if before.faults.get(node) != Some(fault) {
-                tracing::warn!(%node, "a member {}", fault.predicate());
+        for (node, fault) in health.faults.iter().filter(|(node, fault)| before.faults.get(node) != Some(fault)) {
+            match fault {
+                Fault::Behind => {}
+                Fault::Draining => tracing::info!(%node, "a member {}", fault.predicate()),
+                _ => tracing::warn!(%node, "a member {}", fault.predicate()),
             }
         }
         for (node, _) in before.faults.iter().filter(|(_, fault)| **fault != Fault::Behind) {

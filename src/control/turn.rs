@@ -46,10 +46,10 @@ impl<H: Host> Control<H> {
         for peer in self.outgoing.take_unreachable() {
             self.event(NodeEvent::Unreachable { peer });
         }
-        if self.is_draining() && !self.is_leaving {
-            self.is_leaving = true;
+        self.follow_drain();
+        if !self.is_leaving && self.may_leave() {
             self.tell_who_is_needed();
-            self.event(NodeEvent::Leave);
+            self.leave();
         }
         // Until the cores have counted their hints, assume that there are some.
         let keeps_hints = !self.node.have_cores_looked() || self.node.metrics.sum(Metric::HintsKept) > 0;
@@ -66,7 +66,7 @@ impl<H: Host> Control<H> {
         if self.id_conflict.is_deaf(self.now().steady_us, (identity.generation(), identity.session())) {
             self.take_generation(identity.generation());
         }
-        if !self.is_leaving {
+        if !self.is_leaving && !self.is_shutting_down() {
             self.advance_join();
         }
         self.admit_newcomer();
@@ -77,6 +77,13 @@ impl<H: Host> Control<H> {
         self.end_wait_for_users();
         self.counts.node = self.control.counts();
         self.inbox.status().note(&self.counts);
+    }
+
+    /// Tells the members that this node shuts down.
+    fn leave(&mut self) {
+        self.is_leaving = true;
+        self.node.drain.note_left();
+        self.event(NodeEvent::Leave);
     }
 
     /// Signs and accepts datagrams under the secrets that were last reloaded.
@@ -155,7 +162,7 @@ impl<H: Host> Control<H> {
     }
 
     fn take_gathered(&mut self) {
-        if self.is_draining() {
+        if self.is_shutting_down() {
             // This node may be the only one that knows of another node's handoff.
             self.gathering.hurry();
         }
@@ -186,10 +193,7 @@ impl<H: Host> Control<H> {
                 self.event(NodeEvent::Report { core, number, incarnation, partition, mark, finding });
             }
             ToControl::Leave if self.is_leaving => {}
-            ToControl::Leave => {
-                self.is_leaving = true;
-                self.event(NodeEvent::Leave);
-            }
+            ToControl::Leave => self.leave(),
         }
     }
 

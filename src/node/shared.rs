@@ -4,6 +4,7 @@ pub(crate) mod abandoned_pops;
 pub mod admin_request;
 pub(crate) mod backups;
 pub mod control_inbox;
+pub(crate) mod drain;
 pub(crate) mod event_queue;
 pub mod flushes;
 pub(crate) mod functions;

@@ -143,6 +143,8 @@ pub struct Core {
     pub(crate) suspects: Suspects,
     /// This core's thread uses nearly all of a CPU.
     pub(crate) is_saturated: bool,
+    /// See [`crate::node::view::health::CoreCondition::has_finished`].
+    pub(crate) has_finished: bool,
     /// The I/O that this iteration requests.
     pub outbox: Outbox,
     /// The subscriptions of this core's clients.
@@ -291,6 +293,7 @@ impl Core {
             round_trip_us: 0,
             suspects: Suspects::new(node.config.when_cut_off == WhenCutOff::Serve),
             is_saturated: false,
+            has_finished: false,
             hash_key: [0; 16],
             outbox: Outbox::default(),
             listeners: Listeners::default(),

@@ -293,6 +293,11 @@ impl<D: Disk> Execution<D> {
             && self.transactions.is_idle()
     }
 
+    /// Whether this core coordinates no command, round or transaction. It may still work as a replica.
+    pub(super) fn has_no_requests(&self) -> bool {
+        self.replication.has_no_requests() && self.tasks.is_empty() && self.transactions.is_idle()
+    }
+
     /// Refuses the transactions and Paxos rounds that have not begun, from now on: their clients were cut off, and each
     /// could wait for its own deadline.
     pub(super) fn refuse_backlog(&mut self) {

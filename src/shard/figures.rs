@@ -102,6 +102,9 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
         hints_for: engine.hint_targets().filter_map(|(target, _)| NodeId::checked(target)).collect(),
         on_probation,
         is_saturated: core.is_saturated,
+        disk_hangs: core.counts.get(Metric::DiskHangs) > 0,
+        has_finished: core.has_finished,
+        round_trip_us: core.round_trip_us,
     };
     if core.node.health.note(core.number, condition) {
         core.node.control.iter().for_each(ControlSender::ring);

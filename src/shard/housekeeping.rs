@@ -12,6 +12,7 @@ use super::{Shard, figures};
 use crate::limits;
 use crate::node::Phase;
 use crate::node::shared::control_inbox::ControlSender;
+use crate::node::telemetry::logging;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::health::TreeHealth;
 
@@ -68,6 +69,9 @@ impl<D: Disk> Shard<D> {
         self.count_memory();
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();
+        self.disk_watch.tick(&mut self.core, self.execution.engine().log_write_in_flight());
+        self.core.has_finished =
+            self.drain >= Drain::OtherCores && self.execution.has_no_requests() && self.routing.parts.is_idle();
         figures::publish(&mut self.core, &self.execution, &self.links);
         self.core.node.load_history.sample(self.core.number, now / 1000, &self.core.counts, self.cpu_time);
         self.core.tracer.expire(self.core.now_us());
@@ -87,6 +91,7 @@ impl<D: Disk> Shard<D> {
             self.clients.close_idle(&mut self.core);
             if self.core.number == 0 {
                 self.core.node.metrics.look();
+                self.core.counts.set(Metric::LogLinesDropped, logging::dropped_lines());
             }
             self.tick_waiters();
             self.report_skew();
@@ -140,6 +145,7 @@ impl<D: Disk> Shard<D> {
         tracing::info!(core = self.core.number, clients = self.clients.len(), "draining");
         assert_eq!(self.drain, Drain::No, "a core ends once");
         self.drain = Drain::Clients;
+        self.core.node.control.iter().for_each(ControlSender::ring);
         // The snapshot's client waits for it, and would delay the shutdown.
         self.execution.engine_mut().abandon_snapshot();
         self.clients.close_all_after_replies();
@@ -157,6 +163,7 @@ impl<D: Disk> Shard<D> {
                     self.drain = Drain::OtherCores;
                 }
                 if self.drain == Drain::OtherCores
+                    && (self.core.node.has_left() || self.has_abandoned_clients)
                     && mesh.is_flushed()
                     && mesh.is_quiet()
                     && self.core.node.core_has_drained(self.core.number)

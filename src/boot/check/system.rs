@@ -4,16 +4,12 @@ use annulus_net::probe::{self, Facts, ProbeError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::Finding;
-use crate::config::{Config, ConfigLimits, Environment, cores};
+use crate::config::{Config, Environment, cores};
 
 /// Below this limit of locked memory the executor refuses to start.
 const LOCKED_BYTES_MIN: u64 = 512 * 1024;
 /// Rings of one core: its own and those of its executor.
 const RINGS_PER_CORE: usize = 4;
-/// The check runs before the members are known, and assumes a cluster of this size.
-const MEMBERS_ASSUMED: u64 = 30;
-/// For each core and other member: a link from either end, a file of hints, and the one that replaces it.
-const DESCRIPTORS_PER_PEER: u64 = 4;
 
 const MEMLOCK_REMEDY: &str = "raise the locked-memory limit: `ulimit -l unlimited`, LimitMEMLOCK=infinity in the systemd \
                               unit, or `--ulimit memlock=-1` for a container";
@@ -100,34 +96,20 @@ fn file_size(limit: u64) -> Finding {
     )
 }
 
-/// The descriptors that a node may need later, but can start without: for its peers, and for a large `hot-log-bytes`.
-fn later_descriptors(config: &Config) -> u64 {
-    let segments = config.hot_log_bytes_per_core(0).div_ceil(annulus_engine::Limits::PRODUCTION.segment_bytes_max);
-    // Each of two logs takes up to twice its budget. `DESCRIPTORS_PER_CORE` covers a budget of 8 segments.
-    let logs = 2 * 2 * segments.saturating_sub(8);
-    let peers = if config.cluster.is_some() { DESCRIPTORS_PER_PEER * (MEMBERS_ASSUMED - 1) } else { 0 };
-    (logs + peers) * config.cores.len() as u64
-}
-
 pub(super) fn descriptors(config: &Config, limit: u64) -> Finding {
     let name = "descriptors";
-    let cores = ConfigLimits::DESCRIPTORS_PER_CORE * config.cores.len() as u64;
-    let partitions = ConfigLimits::DESCRIPTORS_PER_PARTITION * u64::from(config.partitions);
-    let own = ConfigLimits::DESCRIPTORS_RESERVED + cores + partitions;
-    let later = later_descriptors(config);
-    let wanted = u64::from(config.runtime.maxclients) + own + later;
+    let own = config.own_descriptors();
+    let wanted = u64::from(config.runtime.maxclients) + own + config.later_descriptors();
     if limit >= wanted {
         return Finding::ok(name, format!("{limit} suffice for {} clients", config.runtime.maxclients));
     }
     let remedy = format!("`ulimit -Hn {wanted}`, LimitNOFILE={wanted} in the systemd unit, or a smaller maxclients");
-    match limit.checked_sub(own) {
-        None | Some(0) => Finding::fail(name, format!("{limit} do not suffice for the node itself ({own})"), remedy),
-        Some(left) => {
-            let clients = left.saturating_sub(later);
-            let clients_max = config.runtime.maxclients;
-            Finding::warn(name, format!("{limit} suffice for about {clients} of {clients_max} clients"), remedy)
-        }
+    if limit <= own {
+        return Finding::fail(name, format!("{limit} do not suffice for the node itself ({own})"), remedy);
     }
+    let clients_max = config.runtime.maxclients;
+    let clients = config.clients_within(limit).min(clients_max.into());
+    Finding::warn(name, format!("{limit} suffice for about {clients} of {clients_max} clients"), remedy)
 }
 
 pub(super) fn cpus(config: &Config, environment: Result<Environment, String>) -> Finding {

@@ -83,7 +83,8 @@ pub(super) fn write_members_status(context: &mut SessionCommand<'_>) {
             .signed("clock_skew_ms", node.skews.of(member.node))
             .flag("needed", view.safety.needed.contains(&member.node))
             .text("fault", view.health.faults.get(&member.node).map_or("-", |fault| fault.name()))
-            .flag("slow", view.routes.is_demoted(member.node))
+            .flag("slow", view.health.demoted.contains(&member.node))
+            .optional("version", view.version_of(member.node))
             .write(context.out);
     }
 }
@@ -106,7 +107,8 @@ pub(super) fn write_members(context: &mut SessionCommand<'_>) {
             .number("cores", number(member, |announced| announced.cores.into()))
             .number("protocol", number(member, |announced| announced.version.into()))
             .number("incarnation", number(member, |announced| announced.incarnation.into()))
-            .flag("slow", view.routes.is_demoted(member.node))
+            .flag("slow", view.health.demoted.contains(&member.node))
+            .optional("version", view.version_of(member.node))
             .write(context.out);
     }
 }

@@ -4,7 +4,6 @@
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Role};
-use annulus_cluster::placement::route::Routes;
 use annulus_cluster::rebalance::safety::Safety;
 
 use super::Fields;
@@ -29,8 +28,12 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     // A standalone node has no control plane that would put its condition into the view.
     let condition = context.node.health.condition();
     let own = (condition.trees, view.own);
-    let own_fault =
-        condition.is_damaged.then_some(Fault::Damaged).or(condition.refuses_writes.then_some(Fault::RefusesWrites));
+    let own_faults = [
+        (condition.disk_hangs, Fault::DiskHangs),
+        (condition.is_damaged, Fault::Damaged),
+        (condition.refuses_writes, Fault::RefusesWrites),
+    ];
+    let own_fault = own_faults.into_iter().find(|(applies, _)| *applies).map(|(_, fault)| fault);
     let own_fault = own_fault.filter(|_| context.node.config.cluster.is_none());
     let (trees, reporter) = view.health.trees.map_or(own, |worst| worst.max(own));
     let mut told =
@@ -84,6 +87,24 @@ fn doubt(view: &ClusterView) -> Option<String> {
     }
     let (from, to) = view.health.broken_link?;
     Some(format!("{} does not reach {}: take no node down.", name_of(view, from), name_of(view, to)))
+}
+
+/// The whole line if one broken link explains all faults. Each node sees other symptoms of it, but all give this line.
+fn only_broken_link(view: &ClusterView) -> Option<String> {
+    let [one, other] = view.health.link_ends[..] else { return None };
+    let is_symptom = |(node, fault): (&NodeId, &Fault)| {
+        [one, other].contains(node) && matches!(fault, Fault::Unresponsive | Fault::Behind)
+    };
+    let partitions = u16::try_from(view.safety.partitions).expect("at most 16384 partitions");
+    let is_whole = || {
+        let safety = Safety::of_routes(&*view.routes, partitions, |_| true);
+        safety.fewest >= view.wanted && safety.moving == 0
+    };
+    let is_only = view.members_down() == 0 && view.health.faults.iter().all(is_symptom) && is_whole();
+    is_only.then(|| {
+        let [one, other] = [one, other].map(|node| name_of(view, node));
+        format!("{one} does not reach {other}: take no node down. The other members reach both: repair that link.")
+    })
 }
 
 /// The status line: a state and its explanation.
@@ -151,6 +172,9 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
                     outdated: check its disk, and ask another node.";
         return Told { state: if safety.is_safe() { "WAITING" } else { "NOT SAFE" }, text: text.to_owned() };
     }
+    if let Some(text) = only_broken_link(view) {
+        return Told { state: "WAITING", text };
+    }
     let complete = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
     let mut lines = vec![match (unreachable, thin) {
         (0, 0) if fewest >= copies => format!("Every key has {}.", complete(fewest)),
@@ -177,7 +201,8 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     lines.extend(faults.map(|(node, fault)| format!("{} {}.", name_of(view, *node), fault.predicate())));
     let strangers = view.health.with_other_secret.iter().take(NAMES_MAX);
     lines.extend(strangers.map(|node| format!("{} {OTHER_SECRET}.", name_of(view, *node))));
-    let slow = view.active().filter(|member| member.is_up && view.routes.is_demoted(member.node)).take(NAMES_MAX);
+    let slow =
+        view.active().filter(|member| member.is_up && view.health.demoted.contains(&member.node)).take(NAMES_MAX);
     lines.extend(slow.map(|member| format!("{} is slow: requests avoid it.", name_of(view, member.node))));
     lines.extend(not_restored(view));
     if thin > 0 {

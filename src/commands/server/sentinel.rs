@@ -141,7 +141,13 @@ fn master(view: &ClusterView, preferred: SentinelMaster, host: IpAddr) -> Option
     let rank = |member: &&MemberView| {
         let is_own = preferred == SentinelMaster::Own && member.node == view.own;
         let is_far = preferred != SentinelMaster::Any && Some(member.zone) != own_zone;
-        (!is_own, view.routes.is_demoted(member.node), is_far, Reverse(score(member.node, host)))
+        (
+            view.health.withdrawn.contains(&member.node),
+            !is_own,
+            view.routes.is_demoted(member.node),
+            is_far,
+            Reverse(score(member.node, host)),
+        )
     };
     living(view).min_by_key(rank).filter(|_| view.cannot_serve().is_none())
 }
@@ -162,7 +168,7 @@ pub(crate) fn may_switch(before: &ClusterView, view: &ClusterView) -> bool {
     let candidates = |view: &ClusterView| -> Vec<_> {
         living(view).map(|member| (member.node, member.zone, view.routes.is_demoted(member.node))).collect()
     };
-    candidates(before) != candidates(view)
+    candidates(before) != candidates(view) || before.health.withdrawn != view.health.withdrawn
 }
 
 /// The `+switch-master` messages that send a client to its masters. `old_master` gives the one that it has had for a name.

@@ -33,6 +33,9 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|copies" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminCopies, Session, "[number [WAIT]]", "O(N) for N partitions",
             "Returns the replication factor, or changes it step by step. With WAIT it answers when the last rebalance has ended.");
+    "dyn.admin|drain" -2 () [ADMIN NOSCRIPT STALE] "0.4.0"
+        => served(DynAdmin, Session, "[STATUS | CANCEL]", "O(1)",
+            "Fails this node's readiness and moves its work to the other members, returns how far that has come, or takes it back.");
     "dyn.admin|events" 2 () [ADMIN NOSCRIPT STALE] "0.3.0"
         => served(DynAdminEvents, Session, "", "O(N) for N nodes", "Returns all nodes' newest log lines.")
         .tips(SURVEY);
@@ -56,8 +59,8 @@ static ADMIN: &[Row] = rows! { Server:
             "Returns a key's versions on each replica, and its hints. It repairs nothing.")
         .tips(SURVEY);
     "dyn.admin|keyspace" -4 () [ADMIN NOSCRIPT STALE] "0.2.0"
-        => served(DynAdminKeyspace, Session, "<SET | DROP> prefix [DB number] [field value [field value ...]]", "O(N) for N keyspaces",
-            "Gives the keys with a prefix a policy in place of their earlier one, or drops the policy and keeps the keys.");
+        => served(DynAdminKeyspace, Session, "<SET | DROP | CHECK> prefix [DB number] [field value [field value ...]]", "O(N) for N keyspaces",
+            "Gives the keys with a prefix a policy in place of their earlier one, drops the policy and keeps the keys, or returns what SET would change.");
     "dyn.admin|keyspaces" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminKeyspaces, Session, "", "O(N) for N keyspaces",
             "Returns the keyspaces with their policies, their use on this node, and advice.")
@@ -123,8 +126,8 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdmin, Session, "[FINALIZE]", "O(N) for N nodes",
             "Returns whether the last upgrade is finalized, or finalizes it. Older versions cannot run afterwards.");
     "dyn.admin|users" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
-        => served(DynAdminUsers, Session, "[IMPORT text]", "O(N) for N users",
-            "Returns the users and their rules, or defines those of an ACL file anew.");
+        => served(DynAdminUsers, Session, "[<IMPORT | CHECK> text]", "O(N) for N users",
+            "Returns the users and their rules, defines those of an ACL file anew, or returns what that would change.");
     "dyn.admin|weight" 4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminWeight, Session, "node weight", "O(N) for N partitions",
             "Says how much a node takes, compared with others; the usual weight is 100.");

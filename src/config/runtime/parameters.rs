@@ -317,7 +317,9 @@ fn read_memory(value: &str, low: u64, high: u64) -> Result<u64, String> {
 fn set_maxclients(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
     let wanted = read_count(value, 1, Limits::MAXCLIENTS_MAX)?;
     let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
-    let possible = descriptors.saturating_sub(Limits::DESCRIPTORS_RESERVED);
+    let possible = descriptors
+        .saturating_sub(Limits::DESCRIPTORS_RESERVED)
+        .min(crate::config::descriptors::possible_clients().into());
     // A value up to the current one was accepted before, whatever the descriptor limit.
     if wanted > runtime.maxclients && u64::from(wanted) > possible {
         return Err(format!(

@@ -69,6 +69,7 @@ function members(cluster, loads) {
         order: (row) => -row.troubles.length,
       },
       { title: "Id", cell: (row) => h("code.muted", {}, row.node) },
+      text("Version", (row) => row.version ?? "-"),
       cluster.zones.some(Boolean) && text("Zone", (row) => row.zone),
       figure("Partitions", (row) => row.partitions),
       figure("Requests/s", (row) => row.load?.per_second),

@@ -11,7 +11,9 @@
 //!  9  with flag 64: the sender's replication factor (1), and the fingerprint under which it sees no rebalance (8)
 //!  1  with flag 128: 1 they are not verified yet, 2 one has lost pages
 //! 24  since version 11, three clocks: the epoch of the sender's replica states, the newest loss, the newest accepted one
-//!  1  since version 11, more flags: 1 holds partitions back, which comes with "refuses writes"
+//!  1  since version 11, more flags: 1 holds partitions back, which comes with "refuses writes", 2 its disk hangs, which
+//!     does too, 4 drains, 8 knows that the receiver drains
+//!  1  since version 11, a length, then the version of the sender's program
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -31,9 +33,17 @@ const HAS_COPIES: u8 = 64;
 const DOUBTS_TREES: u8 = 128;
 /// In the second byte of flags.
 const HOLDS_BACK: u8 = 1;
+const DISK_HANGS: u8 = 2;
+const IS_DRAINING: u8 = 4;
+const KNOWS_OF_DRAIN: u8 = 8;
 /// A reader takes the first fault of a flag.
-const FAULTS: [(u8, Fault); 4] =
-    [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (4, Fault::HoldsBack), (8, Fault::Damaged)];
+const FAULTS: [(u8, Fault); 5] = [
+    (2, Fault::CoreHangs),
+    (4, Fault::RefusesWrites),
+    (4, Fault::HoldsBack),
+    (4, Fault::DiskHangs),
+    (8, Fault::Damaged),
+];
 
 /// How far a member has followed a change of the replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +66,9 @@ pub(super) struct Condition {
     /// The epoch of its replica states.
     pub(super) epoch: Clock,
     pub(super) losses: LossRecord,
+    pub(super) is_draining: bool,
+    /// The version of its program; empty before protocol 11.
+    pub(super) version: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -63,6 +76,8 @@ pub(super) struct Report {
     pub(super) wants_reply: bool,
     /// The sender has put the receiver on probation.
     pub(super) finds_slow: bool,
+    /// The sender forwards no more commands to the receiver, because that drains.
+    pub(super) knows_of_drain: bool,
     pub(super) own: Watermark,
     /// The receiver's newest watermark that the sender has persisted or is about to.
     pub(super) seen: Watermark,
@@ -100,7 +115,14 @@ impl Report {
         for clock in [self.condition.epoch, self.condition.losses.newest, self.condition.losses.accepted] {
             out.extend(clock.raw().to_le_bytes());
         }
-        out.push(flag(self.condition.fault == Some(Fault::HoldsBack), HOLDS_BACK));
+        out.push(
+            flag(self.condition.fault == Some(Fault::HoldsBack), HOLDS_BACK)
+                | flag(self.condition.fault == Some(Fault::DiskHangs), DISK_HANGS)
+                | flag(self.condition.is_draining, IS_DRAINING)
+                | flag(self.knows_of_drain, KNOWS_OF_DRAIN),
+        );
+        out.push(u8::try_from(self.condition.version.len()).expect("a version is short"));
+        out.extend(self.condition.version.bytes());
     }
 
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
@@ -125,10 +147,16 @@ impl Report {
         let (epoch, losses) = (clock()?, LossRecord { newest: clock()?, accepted: clock()? });
         let more_flags = if has_clocks { bytes.u8()? } else { 0 };
         let fault = if more_flags & HOLDS_BACK == 0 { fault } else { Some(Fault::HoldsBack) };
+        let fault = if more_flags & DISK_HANGS == 0 { fault } else { Some(Fault::DiskHangs) };
+        let version_bytes = if has_clocks { bytes.u8()? } else { 0 };
+        let version = bytes.rest().get(..version_bytes.into())?.escape_ascii().to_string();
+        let is_draining = more_flags & IS_DRAINING != 0;
+        let knows_of_drain = more_flags & KNOWS_OF_DRAIN != 0;
         let is_demoted = flags & IS_DEMOTED != 0;
-        let condition = Condition { fault, hints_for, unreached, is_demoted, copies, trees, epoch, losses };
+        let condition =
+            Condition { fault, hints_for, unreached, is_demoted, copies, trees, epoch, losses, is_draining, version };
         let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
-        Some(Self { wants_reply, finds_slow, own, seen, checked, incarnation, flushed, condition })
+        Some(Self { wants_reply, finds_slow, knows_of_drain, own, seen, checked, incarnation, flushed, condition })
     }
 }
 
@@ -148,26 +176,38 @@ mod tests {
             trees: TreeHealth::Torn,
             epoch: Clock::from_unix_ms(0, 1),
             losses: LossRecord { newest: Clock::from_unix_ms(0, 3), accepted: Clock::from_unix_ms(0, 2) },
+            is_draining: true,
+            version: "0.4.0".to_owned(),
         };
         let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) = (
-            Report { wants_reply: true, finds_slow: true, incarnation: 5, flushed, condition, ..Report::default() },
+            Report {
+                wants_reply: true,
+                finds_slow: true,
+                knows_of_drain: true,
+                incarnation: 5,
+                flushed,
+                condition,
+                ..Report::default()
+            },
             Vec::new(),
         );
         report.write(&mut bytes);
-        let of_version_10 = bytes.len() - 25;
+        let of_version_10 = bytes.len() - 31;
         assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_some() == (length == of_version_10)));
         bytes.push(7);
         assert_eq!(Report::read(&bytes), Some(report));
     }
 
     #[test]
-    fn version_10_takes_a_member_that_holds_back_for_one_that_refuses_writes() {
-        let condition = Condition { fault: Some(Fault::HoldsBack), ..Condition::default() };
-        let mut bytes = Vec::new();
-        Report { condition, ..Report::default() }.write(&mut bytes);
-        let fault = |bytes| Report::read(bytes).unwrap().condition.fault;
-        assert_eq!(fault(&bytes), Some(Fault::HoldsBack));
-        assert_eq!(fault(&bytes[..bytes.len() - 25]), Some(Fault::RefusesWrites));
+    fn version_10_takes_a_newer_fault_for_a_member_that_refuses_writes() {
+        for newer in [Fault::HoldsBack, Fault::DiskHangs] {
+            let condition = Condition { fault: Some(newer), ..Condition::default() };
+            let mut bytes = Vec::new();
+            Report { condition, ..Report::default() }.write(&mut bytes);
+            let fault = |bytes| Report::read(bytes).unwrap().condition.fault;
+            assert_eq!(fault(&bytes), Some(newer));
+            assert_eq!(fault(&bytes[..bytes.len() - 26]), Some(Fault::RefusesWrites));
+        }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! [`panics`] makes every panic end the process after one line that names core and command.
 
+mod output;
 pub mod panics;
 
 use std::io::IsTerminal;
@@ -12,6 +13,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
+pub use self::output::write_last;
+pub(crate) use self::output::{dropped_lines, flush};
 use super::recent_log::RECENT_LOG;
 use crate::config::LogLevel;
 
@@ -27,9 +30,10 @@ pub struct LogHandle {
 /// Installs the process's logger. Fails if one is already installed.
 pub fn install(level: LogLevel) -> Result<LogHandle, String> {
     let (filter, handle) = reload::Layer::new(targets(level));
-    let lines = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    let lines = fmt::layer().with_writer(|| output::Output).with_ansi(std::io::stderr().is_terminal());
     let installed = tracing_subscriber::registry().with(filter).with(lines).with(&RECENT_LOG).try_init();
     installed.map_err(|error| format!("logs cannot be installed: {error}"))?;
+    output::start().map_err(|error| format!("the log's thread does not start: {error}"))?;
     Ok(LogHandle { filter: handle })
 }
 

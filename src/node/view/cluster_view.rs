@@ -171,6 +171,15 @@ impl ClusterView {
         self.members.get(at)
     }
 
+    /// The version of a member's program, if that is known.
+    pub(crate) fn version_of(&self, node: NodeId) -> Option<&str> {
+        if node == self.own {
+            Some(env!("CARGO_PKG_VERSION"))
+        } else {
+            self.health.versions.get(&node).map(String::as_str)
+        }
+    }
+
     /// The members that block tombstone purging: they are down, and may have older versions. Longest down first.
     pub(crate) fn members_blocking_gc(&self) -> Vec<&MemberView> {
         let keepers = self.routes.keepers();
@@ -288,7 +297,7 @@ impl ClusterView {
     /// Whether the readiness probe passes, as far as the cluster decides that.
     #[cfg(feature = "testing")]
     pub fn is_ready(&self) -> bool {
-        self.cannot_serve().is_none() && self.health.catching_up.is_none()
+        self.cannot_serve().is_none() && self.health.catching_up.is_none() && !self.health.withdrawn.contains(&self.own)
     }
 
     /// Whether acknowledged writes may be missing, and no operator has accepted that.

@@ -22,11 +22,14 @@ pub(crate) enum Fault {
     /// It sends nothing over TCP.
     Unresponsive,
     CoreHangs,
+    DiskHangs,
     /// It cannot write, and so cannot complete a transaction that it has run as a standalone node. No other node may copy that
     /// transaction's partitions meanwhile (rule TX13).
     HoldsBack,
     RefusesWrites,
     Damaged,
+    /// It is about to stop.
+    Draining,
     /// Some member keeps hints for it.
     Behind,
 }
@@ -37,9 +40,11 @@ impl Fault {
         match self {
             Self::Unresponsive => "unresponsive",
             Self::CoreHangs => "core-hangs",
+            Self::DiskHangs => "disk-hangs",
             Self::HoldsBack => "holds-back",
             Self::RefusesWrites => "refuses-writes",
             Self::Damaged => "damaged",
+            Self::Draining => "draining",
             Self::Behind => "behind",
         }
     }
@@ -49,12 +54,14 @@ impl Fault {
         match self {
             Self::Unresponsive => "answers no requests: check that it runs, and that TCP passes between the nodes",
             Self::CoreHangs => "has a core that hangs: read its log, and restart it",
+            Self::DiskHangs => "has a disk that hangs, and requests avoid it: its log names the directory",
             Self::HoldsBack => {
                 "cannot write its last transactions, so no other node can copy their partitions: repair its disk or free space, \
                  and restart it"
             }
             Self::RefusesWrites => "refuses writes: its disk or memory is full, or its disk fails",
             Self::Damaged => "has damaged data that is not repaired yet",
+            Self::Draining => "is draining: requests avoid it",
             Self::Behind => "is behind: it has not got all hinted writes yet",
         }
     }
@@ -62,6 +69,25 @@ impl Fault {
     /// Whether requests to the member get no answer.
     pub(crate) fn is_silent(self) -> bool {
         self <= Self::CoreHangs
+    }
+}
+
+/// What a node's drain waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DrainWait {
+    Members,
+    Hints,
+    Requests,
+}
+
+impl DrainWait {
+    /// The text that follows "waits for".
+    pub(crate) fn noun(self) -> &'static str {
+        match self {
+            Self::Members => "the other members to take over its work",
+            Self::Hints => "the delivery of its hints",
+            Self::Requests => "its clients and its requests in flight",
+        }
     }
 }
 
@@ -82,8 +108,18 @@ pub(crate) struct Health {
     pub(crate) faults: BTreeMap<NodeId, Fault>,
     /// The members that have [`Fault::Behind`], also beside a worse fault.
     pub(crate) behind: BTreeSet<NodeId>,
-    /// A member, and another one that the first does not reach although a third does.
+    /// Two members that do not reach each other, although a third reaches one of them. The lower id comes first.
     pub(crate) broken_link: Option<(NodeId, NodeId)>,
+    /// The members at the ends of the links that have been broken for some time, ascending.
+    pub(crate) link_ends: Vec<NodeId>,
+    /// The members that drain or whose disk hangs, ascending.
+    pub(crate) withdrawn: Vec<NodeId>,
+    /// What this node's drain still waits for.
+    pub(crate) drain_wait: Option<DrainWait>,
+    /// This node drains, or has drained.
+    pub(crate) is_draining: bool,
+    /// The version of each member's program, if its reports tell that.
+    pub(crate) versions: BTreeMap<NodeId, String>,
     /// A member that gossip hears, and whose first report has not come yet, or its replica states after a loss.
     pub(crate) unreported: Option<NodeId>,
     /// The members that gossip does not hear, and from whose address come datagrams with a wrong signature.
@@ -103,6 +139,17 @@ pub(crate) struct Health {
 impl Health {
     pub(crate) fn is_behind(&self, node: NodeId) -> bool {
         self.behind.contains(&node)
+    }
+
+    /// The members that lead no Paxos round and are no primaries, as long as other replicas can, ascending.
+    pub(crate) fn avoided(&self) -> Vec<NodeId> {
+        let avoided: BTreeSet<_> = self.demoted.iter().chain(&self.withdrawn).chain(&self.link_ends).collect();
+        avoided.into_iter().copied().collect()
+    }
+
+    /// Whether a member that gossip hears can store writes.
+    pub(crate) fn takes_writes(&self, node: NodeId) -> bool {
+        self.faults.get(&node).is_none_or(|fault| *fault > Fault::RefusesWrites)
     }
 
     /// Whether requests to a member that gossip hears are answered.
@@ -125,6 +172,11 @@ pub(crate) struct CoreCondition {
     pub(crate) on_probation: Vec<NodeId>,
     /// It uses nearly all of a CPU.
     pub(crate) is_saturated: bool,
+    pub(crate) disk_hangs: bool,
+    /// It shuts down, and has neither clients nor requests in flight.
+    pub(crate) has_finished: bool,
+    /// The typical round trip to its peers.
+    pub(crate) round_trip_us: u64,
 }
 
 /// The health state that the cores and the control plane share.
@@ -147,7 +199,7 @@ impl SharedHealth {
 
     /// The conditions of all cores together.
     pub(crate) fn condition(&self) -> CoreCondition {
-        let mut all = CoreCondition::default();
+        let mut all = CoreCondition { has_finished: true, ..CoreCondition::default() };
         for core in &self.cores {
             let core = core.lock().expect("a panic ends the process");
             all.refuses_writes |= core.refuses_writes;
@@ -155,6 +207,9 @@ impl SharedHealth {
             all.is_damaged |= core.is_damaged;
             all.trees = all.trees.max(core.trees);
             all.is_saturated |= core.is_saturated;
+            all.disk_hangs |= core.disk_hangs;
+            all.has_finished &= core.has_finished;
+            all.round_trip_us = all.round_trip_us.max(core.round_trip_us);
             all.hints_for.extend(&core.hints_for);
             all.on_probation.extend(&core.on_probation);
         }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A slot's primary is its first reachable replica that is not demoted, so that clients leave a failed or slow node.
-//! The others are announced as its replicas.
+//! The others are announced as its replicas, except those that drain or whose disk hangs.
 //!
 //! A [`Topology`] depends only on the view, so nodes with the same view report the same one.
 //! The exceptions are `myself`, and the host of a node that announces none: that node reports the host by which the
@@ -210,7 +210,8 @@ impl Topology {
         };
         for partition in 0..u16::try_from(partitions).expect("at most 16384 partitions") {
             let primary = coverage::first_up(view, partitions, partition);
-            let others = view.routes.owners(partition).iter().copied().filter(|owner| *owner != primary);
+            let is_replica = |owner: &NodeId| *owner != primary && !view.health.withdrawn.contains(owner);
+            let others = view.routes.owners(partition).iter().copied().filter(is_replica);
             let owners: SmallVec<[u32; 4]> =
                 std::iter::once(primary).chain(others).filter_map(|owner| place(owner, partition)).collect();
             let first = u32::from(partition) * width;

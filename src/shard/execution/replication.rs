@@ -120,6 +120,11 @@ impl Replication {
         self.shard.in_flight() == (0, 0, 0) && self.is_carried_out()
     }
 
+    pub(super) fn has_no_requests(&self) -> bool {
+        let (requests, ..) = self.shard.in_flight();
+        requests == 0
+    }
+
     /// Takes the current effect buffer, and continues with an empty one.
     fn take_buffer(&mut self) -> Effects {
         assert_eq!(self.carried, self.effects.list().len(), "the store's part is carried out at once");

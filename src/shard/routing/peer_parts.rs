@@ -216,7 +216,6 @@ impl PeerParts {
     }
 
     /// Whether no part is in flight, in either direction.
-    #[cfg(test)]
     pub fn is_idle(&self) -> bool {
         self.asked.is_empty() && self.served.is_empty()
     }

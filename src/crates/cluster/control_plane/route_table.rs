@@ -177,6 +177,16 @@ impl RouteTable {
         Self { demoted: demoted.to_vec(), ..self }
     }
 
+    /// This table with no healthy partition on these members. A conditional accept needs an answer from each replica.
+    fn with_withdrawn(mut self, withdrawn: &[NodeId]) -> Self {
+        for partition in (0..).take(self.rows.len()) {
+            if self.owners(partition).iter().any(|replica| withdrawn.contains(replica)) {
+                self.rows[usize::from(partition)].is_healthy = false;
+            }
+        }
+        self
+    }
+
     /// This table with these keyspaces.
     #[must_use]
     pub fn with_keyspaces(self, keyspaces: Arc<Keyspaces>) -> Self {
@@ -471,6 +481,7 @@ pub struct Routing {
     up: BTreeSet<NodeId>,
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
+    withdrawn: Vec<NodeId>,
     keyspaces: Arc<Keyspaces>,
     event_classes: Option<u16>,
     /// The version of the settings from which `keyspaces` was built.
@@ -497,6 +508,7 @@ impl Routing {
             zones: Vec::new(),
             demoted: Vec::new(),
             keyspaces: Arc::default(),
+            withdrawn: Vec::new(),
             event_classes: None,
             settings: None,
             is_cache: false,
@@ -576,6 +588,12 @@ impl Routing {
         }
     }
 
+    /// Sets the members that may not answer a write: they are about to stop, or their disk hangs.
+    pub fn set_withdrawn(&mut self, withdrawn: &[NodeId]) {
+        self.is_stale |= self.withdrawn != withdrawn;
+        self.withdrawn = withdrawn.to_vec();
+    }
+
     /// Invalidates all rows.
     fn forget_rows(&mut self) {
         self.is_stale = true;
@@ -589,7 +607,10 @@ impl Routing {
             let earlier = self.holdings.as_ref().map(|holdings| (&*self.table, holdings));
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
-            let table = table.with_demoted(&self.demoted).with_keyspaces(Arc::clone(&self.keyspaces));
+            let table = table
+                .with_withdrawn(&self.withdrawn)
+                .with_demoted(&self.demoted)
+                .with_keyspaces(Arc::clone(&self.keyspaces));
             let table = RouteTable { zones: self.zones.clone(), event_classes: self.event_classes, ..table };
             self.table = Arc::new(table);
             self.holdings = Some(holdings.clone());

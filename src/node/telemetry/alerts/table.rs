@@ -52,6 +52,14 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         action: "a core hangs: read the log, restart the node",
     },
     Alert {
+        name: "DiskHangs",
+        severity: Page,
+        metrics: "disk_hangs",
+        condition: Above(0),
+        minutes: 0,
+        action: "the log names the directory: check its device and the kernel's log",
+    },
+    Alert {
         name: "MemberFails",
         severity: Warning,
         metrics: "members_down members_faulty members_blocking_gc",

@@ -5,7 +5,6 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;
-use std::io::Write;
 use std::panic::PanicHookInfo;
 
 /// The core number in [`CURRENT`] of a thread that is not a core.
@@ -57,8 +56,7 @@ fn report(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         line.push_str(&backtrace.to_string());
     }
-    // A closed standard error cannot be reported anywhere.
-    let _ = std::io::stderr().lock().write_all(line.as_bytes());
+    super::output::write_last(&line);
 }
 
 #[cfg(test)]

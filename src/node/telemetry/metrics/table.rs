@@ -228,7 +228,7 @@ metrics! {
     Gauge MembersFaulty "members_faulty" "Members that gossip hears and whose replicas do not count: unresponsive, refusing writes, damaged or behind; the same for every core";
     Gauge ClientsBlocked "clients_blocked" "Clients that wait in a blocking pop";
     Counter WritesDeferred "writes_deferred" "Writes of hashes and sets that were made without a majority, to be merged later";
-    Counter WritesRechecked "writes_rechecked" "Writes of collections that ended in doubt, and were looked up by their receipt";
+    Counter WritesRechecked "writes_rechecked" "Paxos writes that ended in doubt, and were looked up by their receipt";
     Gauge Trees "large_collections" "Large collections of which this node is a replica, including deleted ones whose pages are not yet freed";
     Gauge PageRecords "page_records" "Stored pages and anchors of large collections, and emptied collections that are kept for a minute";
     Gauge OpenTreeBytes "page_cache_bytes" "Memory of the decoded pages of large collections";
@@ -270,6 +270,8 @@ metrics! {
     Counter CacheSuspensions "cache_suspensions" "Times that the read cache was emptied, because very large commands needed its memory";
     Gauge LongRedoLogs "long_redo_logs" "Large collections with a long redo log, of which this node is the first replica";
     Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
+    Gauge DiskHangs "disk_hangs" "1 while a write of the core's write-ahead log has not ended for 5 s";
+    Counter LogLinesDropped "log_lines_dropped" "Lines that were not logged because standard error was blocked or closed; counted by core 0";
 }
 
 /// Commands by what they are about.

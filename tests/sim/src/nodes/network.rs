@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use annulus::node::Phase;
 use annulus::peers::core_inbox::{Connected, CoreEvent, PeerCore};
 use annulus::peers::limits::CONNECT_WITHIN;
 use annulus::peers::{DialRequest, Offered};
@@ -284,7 +283,7 @@ impl World {
             _ if is_silent => "timed out",
             _ if self.network.links[from.node][to].rejects_until > self.now => "connection refused",
             None => "connection refused",
-            Some(node) if node.phase() == Phase::Draining => "the node shuts down",
+            Some(node) if node.has_left() => "the node shuts down",
             Some(_) if target.id != peer.node => "another node is at this address",
             Some(node) if peer.core >= node.map.cores() => "no such core",
             Some(_) => return self.link(from, target.core_id(peer.core)),
