@@ -12,7 +12,9 @@ pub mod dev;
 mod dev_options;
 pub mod forget_missing;
 pub mod help;
+mod init;
 pub mod restore;
+mod tool;
 pub mod transfer;
 mod url;
 
@@ -28,8 +30,10 @@ use crate::command_line::admin::{BackupRequest, Credentials, Question};
 use crate::command_line::restore::Restore;
 use crate::config::{Config, Environment, Raw, Sources};
 use admin_options::{ADMIN_QUESTIONS, AdminFlags};
+use tool::Job;
 
 pub use crate::boot::exit::{EXIT_FAILED, EXIT_NO_MEMBER, EXIT_PREFLIGHT, EXIT_USAGE};
+pub use tool::{Action, Tool};
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -115,6 +119,9 @@ enum Command {
         #[command(flatten)]
         flags: NodeFlags,
     },
+    /// Write the configuration, secret, certificates and first user of a new cluster, or the files of a further node
+    #[command(after_help = "More: annulus help install")]
+    Init(init::Init),
     /// Show the state of a cluster, change its members, back it up, take and restore snapshots
     #[command(after_help = ADMIN_QUESTIONS)]
     Admin(AdminFlags),
@@ -305,7 +312,23 @@ struct NodeFlags {
 
 /// Reads the process's arguments, the configuration file that they name, and the machine's own limits.
 pub fn parse() -> Result<Invocation, Refusal> {
-    parse_from(std::env::args_os(), || Environment::detect().map(Environment::with_physical_cores_first))
+    parse_from(std::env::args_os(), detect_environment)
+}
+
+/// Like [`parse`], for every command. For `serve`, it also lets a signal end the process from now on.
+pub fn parse_action() -> Result<Action, Refusal> {
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    if arguments.get(1).is_some_and(|command| command == "serve") {
+        crate::boot::exit_on_signal().map_err(|error| Refusal {
+            text: format!("error: signals cannot be watched: {error}"),
+            code: EXIT_FAILED,
+        })?;
+    }
+    parse_action_from(arguments, detect_environment)
+}
+
+fn detect_environment() -> Result<Environment, String> {
+    Environment::detect().map(Environment::with_physical_cores_first)
 }
 
 /// Like [`parse`], with the arguments (the program's name first) and the machine given.
@@ -313,14 +336,27 @@ pub fn parse_from(
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl FnOnce() -> Result<Environment, String>,
 ) -> Result<Invocation, Refusal> {
+    match parse_action_from(arguments, environment)? {
+        Action::Invocation(invocation) => Ok(invocation),
+        Action::Tool(_) => Err(usage("this command has no Invocation: use parse_action")),
+    }
+}
+
+/// Like [`parse_from`], for every command.
+pub fn parse_action_from(
+    arguments: impl IntoIterator<Item = OsString>,
+    environment: impl FnOnce() -> Result<Environment, String>,
+) -> Result<Action, Refusal> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     if let Some(answer) = help::of_topic(&arguments) {
-        return answer;
+        return answer.map(Action::Invocation);
     }
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         // Only the binary knows its commit, so it prints `--version` too.
-        Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => return Ok(Invocation::Version),
+        Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
+            return Ok(Action::Invocation(Invocation::Version));
+        }
         Err(error) => {
             let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
             let advice = redis_advice(&error).unwrap_or_default();
@@ -333,18 +369,20 @@ pub fn parse_from(
             environment().map_err(|text| Refusal { text: format!("error: {text}"), code: EXIT_FAILED })?;
         build_config(&sources, &environment, waits).map(Box::new)
     };
-    match cli.command {
+    let invocation = match cli.command {
         Command::Serve(flags) => build(flags, true).map(Invocation::Serve),
         Command::Check { flags, measure_disk: false } => build(flags, false).map(Invocation::Check),
         Command::Check { flags, measure_disk: true } => build(flags, false).map(Invocation::CheckAndMeasure),
-        Command::Admin(flags) => flags.invocation(),
+        Command::Init(init) => return Ok(Tool::action(Job::Init(init))),
+        Command::Admin(flags) => return flags.action(),
         Command::Dev(flags) => Ok(Invocation::Dev(flags.request())),
         Command::Import(import) => Ok(Invocation::Import(import)),
         Command::Export(export) => Ok(Invocation::Export(export)),
         Command::Version => Ok(Invocation::Version),
         Command::Completions { shell } => Ok(Invocation::Completions(shell)),
         Command::Man { directory } => Ok(Invocation::Man(directory)),
-    }
+    };
+    invocation.map(Action::Invocation)
 }
 
 /// Our equivalent of an unknown flag or a file of `redis-server`.

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use annulus::boot::check;
 use annulus::command_line::admin::{self, Credentials};
 use annulus::command_line::transfer::TransferError;
-use annulus::command_line::{self, Invocation};
+use annulus::command_line::{self, Action, Invocation};
+use annulus::node::telemetry::logging;
 
 #[global_allocator]
 static ALLOCATOR: annulus::env::Allocator = annulus::env::Allocator;
@@ -25,8 +26,10 @@ const COMMIT: &str = git_version::git_version!(
 const _: () = assert!(!annulus_cluster::base::mutation::mutated(annulus_cluster::base::mutation::Mutation::AckBeforeW));
 
 fn main() -> ExitCode {
-    let invocation = match command_line::parse() {
-        Ok(invocation) => invocation,
+    let invocation = match command_line::parse_action() {
+        Ok(Action::Invocation(invocation)) => invocation,
+        Ok(Action::Tool(tool)) => return report_admin(tool.run().map(|text| (text, true))),
+        Ok(other) => unreachable!("this library has no action {other:?}"),
         Err(refusal) if refusal.code == 0 => return print(&refusal.text, 0),
         Err(refusal) => {
             eprintln!("{}", refusal.text);
@@ -108,7 +111,7 @@ fn report_transfer(result: Result<String, TransferError>) -> ExitCode {
 }
 
 fn fail(error: &impl std::fmt::Display, exit_code: u8) -> ExitCode {
-    eprintln!("annulus: {error}");
+    logging::write_last(&format!("annulus: {error}\n"));
     ExitCode::from(exit_code)
 }
 

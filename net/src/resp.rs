@@ -24,6 +24,7 @@ mod tests;
 pub use arguments::{Arguments, Iter, OwnedArguments};
 pub use error::ProtocolError;
 pub use foreign::Foreign;
+pub use inline::split_words;
 pub use parser::{Parsed, Parser};
 pub use passing::{Passed, Passing};
 

@@ -7,8 +7,12 @@
 
 mod backups;
 mod client;
+mod configure;
 mod credentials;
 mod flags;
+mod members;
+mod readable;
+mod rolling_restart;
 mod table;
 mod top;
 
@@ -17,23 +21,30 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus_net::resp::reader::ReplyError;
+use annulus_net::tls::Connector;
 
 use crate::config::text_file;
 use crate::console::value::{self, Value};
 pub use backups::BackupRequest;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT};
 pub(crate) use client::{Client, open_stream};
+pub(super) use configure::Configure;
 pub use credentials::Credentials;
 pub(crate) use flags::ClientFlags;
+pub(super) use rolling_restart::RollingRestart;
 pub use top::Top;
 
 /// The variable that holds the password when no file is named.
 pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";
 
-const USERS_FILE_BYTES_MAX: u64 = 16 << 20;
+/// The word after `drain` that makes this program wait for the drain's end. The node does not get it.
+pub(super) const DRAIN_WAIT: &str = "WAIT";
+const DRAIN_POLL: Duration = Duration::from_millis(50);
+
+const TEXT_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The fields of a snapshot's reply that must be 0, and the advice if one is not.
 const SNAPSHOT_FAULTS: [(&str, &str); 3] = [
@@ -149,7 +160,17 @@ pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, 
 /// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does, or a
 /// snapshot or a survey that is not whole. Their faults are printed to standard error.
 pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
-    Ok(judge(&ask(question, credentials, ANSWER_TIMEOUT)?, question.json))
+    let dialer = Dialer::new(question, credentials, ANSWER_TIMEOUT)?;
+    let mut client = dialer.connect(&question.endpoint)?;
+    let mut answer = ask(question, &dialer, &mut client)?;
+    // A user may lack the right to list the members, and then sees their ids.
+    if !question.json
+        && readable::names_members(&answer)
+        && let Ok(members) = members::list(&mut client)
+    {
+        readable::show_addresses(&mut answer, &members);
+    }
+    Ok(judge(&answer, question.json))
 }
 
 fn judge(answer: &Value, json: bool) -> (String, bool) {
@@ -193,7 +214,8 @@ pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
 
 /// Like [`check`], as another user or over TLS.
 pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
-    let status = ask(question, credentials, CHECK_TIMEOUT)?;
+    let dialer = Dialer::new(question, credentials, CHECK_TIMEOUT)?;
+    let status = ask(question, &dialer, &mut dialer.connect(&question.endpoint)?)?;
     let field = |name| Some(status.field("safety")?.field(name)?.shown());
     let (Some(text), Some(healthy)) = (field("text"), field("healthy")) else {
         return Err(AdminError::Refused(format!("{} runs an older build, which cannot tell", question.endpoint)));
@@ -204,7 +226,7 @@ pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(Strin
 /// Connects as `default`, with the password of the environment.
 pub(crate) fn log_in(endpoint: &str, credentials: &Credentials, timeout: Duration) -> Result<Client, AdminError> {
     let question = Question { endpoint: endpoint.to_owned(), password_file: None, json: false, words: Vec::new() };
-    dialer(&question, credentials, timeout)?()
+    Dialer::new(&question, credentials, timeout)?.connect(endpoint)
 }
 
 /// Whether a node still loads. It tells that without a login.
@@ -231,16 +253,39 @@ fn ask_about_key(client: &mut Client, command: &[&[u8]], words: &[String]) -> Re
 /// `users import FILE` sends the text of a file on this machine.
 fn import_users(client: &mut Client, words: &[String]) -> Result<Value, AdminError> {
     let [path] = words else { return Err(AdminError::Usage("usage: annulus admin users import FILE".to_owned())) };
-    let failed = |why: &dyn std::fmt::Display| AdminError::Usage(format!("{path}: {why}"));
+    client.ask(&[b"DYN.ADMIN", b"USERS", b"IMPORT", read_text(Path::new(path))?.as_bytes()])
+}
+
+fn read_text(path: &Path) -> Result<String, AdminError> {
+    let failed = |why: &dyn std::fmt::Display| AdminError::Usage(format!("{}: {why}", path.display()));
     let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(USERS_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .and_then(|file| file.take(TEXT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|why| failed(&why))?;
-    if bytes.len() as u64 > USERS_FILE_BYTES_MAX {
+    if bytes.len() as u64 > TEXT_FILE_BYTES_MAX {
         return Err(failed(&"it has more than 16 MiB"));
     }
-    let text = text_file::decode(&bytes).map_err(|why| failed(&why))?;
-    client.ask(&[b"DYN.ADMIN", b"USERS", b"IMPORT", text.as_bytes()])
+    text_file::decode(&bytes).map_err(|why| failed(&why))
+}
+
+/// Begins the node's drain, and waits for its end.
+fn drain(client: &mut Client) -> Result<Value, AdminError> {
+    let began = Instant::now();
+    let mut reply = client.ask(&[b"DYN.ADMIN", b"DRAIN"])?;
+    while let Some(Value::Text(awaited)) = reply.field("waits_for") {
+        if began.elapsed() > ANSWER_TIMEOUT {
+            return Err(AdminError::Refused(format!(
+                "the drain still waits for {awaited}. It goes on: see `annulus admin drain status`"
+            )));
+        }
+        std::thread::sleep(DRAIN_POLL);
+        reply = client.ask(&[b"DYN.ADMIN", b"DRAIN", b"STATUS"])?;
+    }
+    if reply.field("draining").is_some_and(|draining| draining.shown() == "yes") {
+        Ok(reply)
+    } else {
+        Err(AdminError::Refused("another client has cancelled the drain".to_owned()))
+    }
 }
 
 /// The password with which to log in; `None` for no login.
@@ -254,47 +299,59 @@ pub(crate) fn password(file: Option<&Path>, credentials: &Credentials) -> Result
     Ok(password.or(credentials.user().map(|_| Vec::new())))
 }
 
-/// A function that connects and logs in. The password is read once, because its file may be a pipe.
-fn dialer(
-    question: &Question,
-    credentials: &Credentials,
+/// Connects to nodes and logs in. The password is read once, because its file may be a pipe.
+struct Dialer {
+    user: String,
+    password: Option<Vec<u8>>,
+    connector: Option<Connector>,
     timeout: Duration,
-) -> Result<impl Fn() -> Result<Client, AdminError>, AdminError> {
-    let password = password(question.password_file.as_deref(), credentials)?;
-    let connector = credentials.connector().map_err(AdminError::Usage)?;
-    Ok(move || {
-        let mut client = Client::connect(&question.endpoint, connector.as_ref(), timeout)?;
+}
+
+impl Dialer {
+    fn new(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Self, AdminError> {
+        Ok(Self {
+            user: credentials.user().unwrap_or("default").to_owned(),
+            password: password(question.password_file.as_deref(), credentials)?,
+            connector: credentials.connector().map_err(AdminError::Usage)?,
+            timeout,
+        })
+    }
+
+    fn connect(&self, endpoint: &str) -> Result<Client, AdminError> {
+        let mut client = Client::connect(endpoint, self.connector.as_ref(), self.timeout)?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
-        if let Some(password) = &password {
-            hello.extend([&b"AUTH"[..], credentials.user().unwrap_or("default").as_bytes(), password]);
+        if let Some(password) = &self.password {
+            hello.extend([&b"AUTH"[..], self.user.as_bytes(), password]);
         }
         client.ask(&hello)?;
         Ok(client)
-    })
+    }
 }
 
 fn admin_command(question: &Question) -> Vec<&[u8]> {
     std::iter::once(&b"DYN.ADMIN"[..]).chain(question.words.iter().map(String::as_bytes)).collect()
 }
 
-fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
-    let greet = dialer(question, credentials, timeout)?;
-    let (mut client, command) = (greet()?, admin_command(question));
+fn ask(question: &Question, dialer: &Dialer, client: &mut Client) -> Result<Value, AdminError> {
+    let command = admin_command(question);
     let begins_with = |names: &[&str]| {
         question.words.first().is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name)))
     };
     if begins_with(&["salvage"]) {
         client.be_patient()?;
-        return ask_about_key(&mut client, &[b"DYN.SALVAGE"], &question.words);
+        return ask_about_key(client, &[b"DYN.SALVAGE"], &question.words);
+    }
+    if begins_with(&["drain"]) && question.words[1..] == [DRAIN_WAIT] {
+        return drain(client);
     }
     if begins_with(&["key"]) {
-        return ask_about_key(&mut client, &command[..2], &question.words);
+        return ask_about_key(client, &command[..2], &question.words);
     }
     if begins_with(&["trace"]) {
         return client.ask(&[&[&b"DYN.TRACE"[..]], &command[2..]].concat());
     }
     if begins_with(&["users"]) && question.words.get(1).is_some_and(|word| word.eq_ignore_ascii_case("import")) {
-        return import_users(&mut client, &question.words[2..]);
+        return import_users(client, &question.words[2..]);
     }
     if begins_with(&["backup", "snapshot", "leave", "remove", "apply", "copies"]) {
         client.be_patient()?;
@@ -303,7 +360,8 @@ fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Res
         // Show progress: print the first line of STATUS whenever it changes.
         let mut said = String::new();
         client.ask_and_watch(&command, &mut || {
-            let status = greet().and_then(|mut client| client.ask(&[b"DYN.ADMIN", b"STATUS"]));
+            let status =
+                dialer.connect(&question.endpoint).and_then(|mut client| client.ask(&[b"DYN.ADMIN", b"STATUS"]));
             let line = status.ok().and_then(|status| Some(status.field("safety")?.field("text")?.shown()));
             if let Some(line) = line.filter(|line| *line != said) {
                 eprintln!("{line}");

@@ -1,13 +1,16 @@
 //! The flags of `annulus admin`, and the invocation that they stand for.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
-use super::admin::{self, BackupRequest, ClientFlags, Credentials, Question};
+use super::admin::{self, BackupRequest, ClientFlags, Configure, Credentials, Question, RollingRestart};
 use super::restore::Restore;
-use super::{Invocation, Refusal, usage};
+use super::tool::Job;
+use super::{Action, Invocation, Refusal, Tool, usage};
 use crate::config::backup::{S3Access, Target};
+use crate::config::{duration_of_text, text_file};
 use crate::node::telemetry::{alerts, dashboard};
 
 pub(super) const ADMIN_QUESTIONS: &str = "\
@@ -23,8 +26,11 @@ Questions:
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
   copies [NUMBER]           the replication factor, or change it and wait until the data has moved
   upgrade [finalize]        whether an upgrade can still be taken back, or end it: see `annulus help upgrade`
+  drain [status|cancel]     move this node's work to the other members and wait for that, or take it back
+  rolling-restart COMMAND   restart one member after the other, as with 'ssh {host} systemctl restart annulus'
   plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
+  configure FILE            make the keyspaces and users of a file hold; --dry-run only shows the changes
   keyspaces                 the policies for key prefixes, their use, and advice
   keyspace set PREFIX FIELDS  give a prefix a policy, such as `preset timestamp ttl 30min`: see `annulus help keyspaces`
   keyspace drop PREFIX      remove a policy; the keys stay
@@ -74,7 +80,7 @@ pub(super) struct AdminFlags {
     /// Only for join and leave: the node that is meant, by its id or its HOST:PORT [default: the one that is asked]
     #[arg(long, value_name = "ID|ADDRESS")]
     node: Option<String>,
-    /// Only for leave and copies: answer at once; a leaving node must not be stopped before `admin status` shows that it
+    /// Only for leave, copies and drain: answer at once; a leaving node must not be stopped before `admin status` shows that it
     /// hands nothing over
     #[arg(long)]
     no_wait: bool,
@@ -101,6 +107,15 @@ pub(super) struct AdminFlags {
     /// Only for top: print the figures once, and exit
     #[arg(long)]
     once: bool,
+    /// Only for configure and rolling-restart: show what would be done, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Only for configure: also drop the keyspaces and delete the users that the file lacks
+    #[arg(long)]
+    prune: bool,
+    /// Only for rolling-restart: the longest wait for the command, for a member, or for a healthy cluster [default: 30min]
+    #[arg(long, value_name = "DURATION", value_parser = duration_of_text)]
+    timeout: Option<Duration>,
     /// Only for backup list and backup verify: read this place, without a node
     #[arg(long, value_name = "DIR|s3://BUCKET/PATH", conflicts_with_all = ["endpoint", "data", "check", "once"])]
     backup: Option<String>,
@@ -124,8 +139,19 @@ impl AdminFlags {
         }
         let leaves = words.first().is_some_and(|word| word.eq_ignore_ascii_case("leave"));
         let may_wait = leaves || matches!(words.as_slice(), [word, _] if word.eq_ignore_ascii_case("copies"));
-        if self.no_wait && !may_wait {
-            return Err(usage("--no-wait is for leave alone, or for copies with a number"));
+        let drains = matches!(words.as_slice(), [word] if word.eq_ignore_ascii_case("drain"));
+        if self.no_wait && !may_wait && !drains {
+            return Err(usage("--no-wait is for leave alone, for drain, or for copies with a number"));
+        }
+        if drains && !self.no_wait {
+            words.push(admin::DRAIN_WAIT.to_owned());
+        }
+        if let [subject, verb, fields @ ..] = words.as_slice()
+            && subject.eq_ignore_ascii_case("keyspace")
+            && !verb.eq_ignore_ascii_case("drop")
+            && let Some(hint) = text_file::special_space(&fields.join(" "))
+        {
+            return Err(usage(hint));
         }
         if may_wait && !self.no_wait {
             words.push("WAIT".to_owned());
@@ -146,7 +172,44 @@ impl AdminFlags {
         Ok(words)
     }
 
-    pub(super) fn invocation(self) -> Result<Invocation, Refusal> {
+    pub(super) fn action(self) -> Result<Action, Refusal> {
+        let name = self.words[0].to_ascii_lowercase();
+        let configures = name == "configure";
+        let restarts = name == "rolling-restart";
+        if self.prune && !configures {
+            return Err(usage("--prune is for configure alone"));
+        }
+        if self.timeout.is_some() && !restarts {
+            return Err(usage("--timeout is for rolling-restart alone"));
+        }
+        if !configures && !restarts {
+            if self.dry_run {
+                return Err(usage("--dry-run is for configure and rolling-restart alone"));
+            }
+            return self.invocation().map(Action::Invocation);
+        }
+        let words = self.request_words()?;
+        if self.check || self.once || self.data.is_some() || self.backup.is_some() {
+            return Err(usage(format!("{name} takes none of --check, --once, --data and --backup")));
+        }
+        let [_, argument] = words.as_slice() else {
+            let wanted = if configures { "one FILE" } else { "one COMMAND: put it in quotes" };
+            return Err(usage(format!("{name} wants {wanted}")));
+        };
+        let argument = argument.clone();
+        let Self { client, json, dry_run, prune, timeout, .. } = self;
+        let client = client.resolve().map_err(usage)?;
+        let question = Question { endpoint: client.endpoint(), password_file: client.password_file, json, words };
+        let credentials = client.credentials;
+        Ok(Tool::action(if configures {
+            Job::Configure(Configure { question, credentials, file: argument.into(), dry_run, prune })
+        } else {
+            let timeout = timeout.unwrap_or(RollingRestart::TIMEOUT);
+            Job::RollingRestart(RollingRestart { question, credentials, command: argument, dry_run, timeout })
+        }))
+    }
+
+    fn invocation(self) -> Result<Invocation, Refusal> {
         let words = self.request_words()?;
         let Self { client, backup, access, json, data, partition, cluster, check, once, .. } = self;
         if let Some(place) = backup {

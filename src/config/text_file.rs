@@ -42,13 +42,26 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
     String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or(NoText::Utf16)
 }
 
-/// A hint for a line that contains a word processor's typographic quotes or no-break spaces.
+/// A hint for a line that contains a word processor's typographic quotes or special spaces.
 pub fn typography(line: &str) -> Option<String> {
-    let odd =
-        line.chars().find(|char| matches!(char, '“' | '”' | '„' | '‟' | '‘' | '’' | '‚' | '«' | '»' | '\u{a0}'))?;
-    Some(match odd {
-        '\u{a0}' => "the line has a no-break space (U+00A0): write a plain space".to_owned(),
-        quote => format!("the line has the typographic quote {quote}: write a plain \""),
+    special_space(line).or_else(|| {
+        let quote = line.chars().find(|char| matches!(char, '“' | '”' | '„' | '‟' | '‘' | '’' | '‚' | '«' | '»'))?;
+        Some(format!("the line has the typographic quote {quote}: write a plain \""))
+    })
+}
+
+/// A hint for a line with a character that looks like a space, or like nothing, and separates no words.
+pub(crate) fn special_space(line: &str) -> Option<String> {
+    line.chars().find_map(|char| {
+        let (name, advice) = match char {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "write a plain space"),
+            '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}' => {
+                ("an invisible character", "delete it")
+            }
+            _ if char.is_whitespace() && !char.is_ascii() => ("a special space", "write a plain space"),
+            _ => return None,
+        };
+        Some(format!("the line has {name} (U+{:04X}): {advice}", u32::from(char)))
     })
 }
 

@@ -15,7 +15,7 @@ const KEYS: usize = 200;
 /// A node's HTTP port is this far above its base port.
 const HTTP_OFFSET: u16 = 9;
 
-fn in_memory(options: Options) -> Options {
+pub(crate) fn in_memory(options: Options) -> Options {
     let address = format!("127.0.0.1:{}", options.port + HTTP_OFFSET);
     options.durability("memory").argument("--http").argument(&address)
 }
@@ -28,19 +28,19 @@ fn get(port: u16, path: &str) -> String {
     answer
 }
 
-fn passes(port: u16, probe: &str) -> bool {
+pub(crate) fn passes(port: u16, probe: &str) -> bool {
     get(port, &format!("/health/{probe}")).starts_with("HTTP/1.1 200")
 }
 
 /// The output of `annulus admin`, and whether it has succeeded.
-fn admin(port: u16, words: &str) -> (String, bool) {
+pub(crate) fn admin(port: u16, words: &str) -> (String, bool) {
     let mut command = Command::new(binary());
     command.args(["admin", "--endpoint", &format!("127.0.0.1:{port}")]).args(words.split(' '));
     let output = command.env_remove("ANNULUS_PASSWORD").output().expect("it starts");
     (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(), output.status.success())
 }
 
-fn wait_until_healthy(ports: &[u16]) {
+pub(crate) fn wait_until_healthy(ports: &[u16]) {
     wait_until("the status check to pass", || ports.iter().all(|port| admin(*port, "status --check").1));
 }
 

@@ -27,6 +27,15 @@ pub(super) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
     Ok(())
 }
 
+/// The words of a line, quoted as in an inline command or in redis-cli. `None` if its quotes are unbalanced.
+#[must_use]
+pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    let mut spans = Vec::new();
+    split(line, &mut bytes, &mut spans).ok()?;
+    Some(spans.iter().map(|span| span.of(&bytes).to_vec()).collect())
+}
+
 /// Redis skips every C `isspace` byte, but only a space, tab or line ending terminates a bare word.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)

@@ -4,6 +4,7 @@
 //! Invariant: every value of the reply is printed, or replaced by the summary text that comes with it. A value that
 //! does not fit the shape becomes a cell of JSON.
 
+use super::readable;
 use super::value::Value;
 
 /// Between two columns.
@@ -26,8 +27,10 @@ fn blocks_of(value: &Value, blocks: &mut Vec<String>) {
             blocks.extend(said.iter().filter_map(|(_, value)| value.field("text")).map(Value::shown));
             let (nested, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, value)| is_nested(value));
             if !plain.is_empty() || (nested.is_empty() && said.is_empty()) {
-                blocks
-                    .push(aligned(plain.iter().map(|(name, value)| vec![name.clone(), value.shown()]).collect(), &[]));
+                blocks.push(aligned(
+                    plain.iter().map(|(name, value)| vec![name.clone(), readable::cell(name, value)]).collect(),
+                    &[],
+                ));
             }
             for (name, value) in nested {
                 let mut inner = Vec::new();
@@ -73,8 +76,8 @@ fn table(items: &[Value]) -> String {
     let is_number =
         |at: usize| rows.iter().all(|row| matches!(row[at], Value::Integer(_) | Value::Number(_) | Value::Null));
     let right: Vec<bool> = (0..columns.len()).map(is_number).collect();
-    let cells = rows.iter().map(|row| row.iter().map(Value::shown).collect());
-    aligned(std::iter::once(columns).chain(cells).collect(), &right)
+    let cells = rows.iter().map(|row| columns.iter().zip(row).map(|(name, cell)| readable::cell(name, cell)).collect());
+    aligned(std::iter::once(columns.clone()).chain(cells).collect(), &right)
 }
 
 /// Aligns rows in columns. The columns that `right` flags are right-aligned.

@@ -6,8 +6,9 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use super::client::{CHECK_TIMEOUT, Client};
+use super::readable::{bytes, count, duration};
 use super::table::aligned;
-use super::{AdminError, Credentials, Question, Value, admin_command, dialer};
+use super::{AdminError, Credentials, Dialer, Question, Value, admin_command};
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -39,8 +40,8 @@ impl Top {
     /// Draws until Ctrl-C, or until the reader of a pipe has gone. It fails if the first request does, or if a single
     /// report lacks a member.
     pub fn run(&self) -> Result<(), AdminError> {
-        let dial = dialer(&self.question, &self.credentials, CHECK_TIMEOUT)?;
-        let ask = || self.ask(dial()?);
+        let dialer = Dialer::new(&self.question, &self.credentials, CHECK_TIMEOUT)?;
+        let ask = || self.ask(dialer.connect(&self.question.endpoint)?);
         let (mut out, mut began, mut reply) = (io::stdout().lock(), Instant::now(), Ok(ask()?));
         let count = |name| reply.as_ref().ok()?.field("cluster")?.field(name)?.shown().parse::<usize>().ok();
         let silent =
@@ -126,24 +127,6 @@ fn row(name: String, state: String, figures: &Value) -> Vec<String> {
         _ => "-".to_owned(),
     });
     [name, state].into_iter().chain(cells).collect()
-}
-
-fn count(number: u64) -> String {
-    scaled(number, 1000, &["", "k", "M", "G"])
-}
-
-fn duration(microseconds: u64) -> String {
-    scaled(microseconds, 1000, &["µs", "ms", "s"])
-}
-
-fn bytes(number: u64) -> String {
-    scaled(number, 1024, &["B", "KiB", "MiB", "GiB", "TiB"])
-}
-
-fn scaled(number: u64, step: u64, units: &[&str]) -> String {
-    let power = number.checked_ilog(step).unwrap_or(0).min(units.len() as u32 - 1);
-    let value = number as f64 / step.pow(power) as f64;
-    format!("{value:.*}{}", usize::from(power > 0 && value < 100.0), units[power as usize])
 }
 
 #[cfg(test)]

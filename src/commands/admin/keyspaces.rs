@@ -7,12 +7,12 @@ mod parse;
 
 use std::time::Duration;
 
-use annulus_cluster::control_plane::membership::Settings;
+use annulus_cluster::control_plane::membership::{SettingChange, Settings};
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::OrderedState;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::keyspace::{CutOffAfter, KeyspaceName, Keyspaces, Policy, Replicas};
+use annulus_object::keyspace::{Conflicts, CutOffAfter, KeyspaceName, Keyspaces, Policy, Replicas};
 
 use super::Fields;
 use super::changes::name_of;
@@ -111,15 +111,32 @@ fn name_fields(protocol: Protocol, name: &KeyspaceName) -> Fields {
     Fields::new(protocol).text("prefix", name.prefix().escape_ascii()).number("db", name.database().number().into())
 }
 
-/// KEYSPACE SET and KEYSPACE DROP. [`write_changed`] writes the reply.
+/// KEYSPACE SET, DROP and CHECK. [`write_changed`] writes the reply to a change.
 pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     let (config, view) = (&context.node.config, context.node.view.get());
     let copies = view.wanted.min(view.target_copies());
     let limits = PolicyLimits { copies, durability: config.durability, is_cache: config.is_cache() };
     match parse::change(&args[2..], limits) {
+        Ok(SettingChange::KeyspaceWithCutOff(name, policy, after)) if args[2].eq_ignore_ascii_case(b"check") => {
+            write_checked(context, name, policy, after);
+            Answer::Done
+        }
         Ok(change) => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) }),
         Err(text) => context.refuse(&text),
     }
+}
+
+/// The reply to CHECK: the fields that a keyspace has, if it exists, and those that SET would give it.
+fn write_checked(context: &mut SessionCommand<'_>, name: KeyspaceName, mut policy: Policy, after: CutOffAfter) {
+    if context.node.config.is_cache() {
+        policy.conflicts = Conflicts::Lww;
+    }
+    let view = context.node.view.get();
+    let current = view.routes.keyspaces().entries().find(|(keyspace, _)| keyspace.name == name);
+    name_fields(context.client.protocol, &name)
+        .optional("current", current.map(|(keyspace, after)| words_of(&keyspace.policy, after).join(" ")))
+        .text("wanted", words_of(&policy, after).join(" "))
+        .write(context.out);
 }
 
 /// The warning that some members have not heard of a changed policy.

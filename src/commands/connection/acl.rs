@@ -82,8 +82,12 @@ pub(crate) fn run(command: Command, context: &mut SessionCommand<'_>, args: Args
         (Command::DynAdminUsers, [verb, text]) if verb.eq_ignore_ascii_case(b"import") => {
             return Answer::ChangeUsers(change::request(context, UserAction::Import(text.to_vec())));
         }
+        (Command::DynAdminUsers, [verb, text]) if verb.eq_ignore_ascii_case(b"check") => {
+            let action = UserAction::CheckImport(text.to_vec(), context.client.protocol);
+            return Answer::ChangeUsers(change::request(context, action));
+        }
         (Command::DynAdminUsers, [_, ..]) => {
-            Err("ERR USERS takes nothing, or IMPORT and the text of an ACL file".to_owned())
+            Err("ERR USERS takes nothing, or IMPORT or CHECK and the text of an ACL file".to_owned())
         }
         (Command::AclCat, [name]) => commands_of_category(context.out, name),
         (Command::AclDryRun, [name, command @ ..]) => dry_run(context, name, command),

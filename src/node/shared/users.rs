@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use annulus_cluster::control_plane::users::{Namespace, UserName, UserTable};
+use annulus_net::resp::Protocol;
 
 use super::functions::{FunctionCatalog, LibraryChange};
 use crate::node::files::users_file::StoredUsers;
@@ -47,7 +48,9 @@ impl UserChange {
 
     pub(crate) fn namespace(&self) -> Namespace {
         match self.action {
-            UserAction::Set { .. } | UserAction::Delete(_) | UserAction::Import(_) => Namespace::Users,
+            UserAction::Set { .. } | UserAction::Delete(_) | UserAction::Import(_) | UserAction::CheckImport(..) => {
+                Namespace::Users
+            }
             UserAction::Libraries(_) | UserAction::ReadLibraries => Namespace::Libraries,
         }
     }
@@ -73,6 +76,8 @@ pub(crate) enum UserAction {
     Delete(Vec<UserName>),
     /// The text of an ACL file.
     Import(Vec<u8>),
+    /// The same, but only to tell what the import would change.
+    CheckImport(Vec<u8>, Protocol),
     /// FUNCTION LOAD, DELETE, FLUSH or RESTORE.
     Libraries(LibraryChange),
     /// Only the read of a majority with which every change begins.

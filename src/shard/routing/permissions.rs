@@ -60,6 +60,7 @@ impl<D: Disk> Dispatch<'_, D> {
             UserAction::Set { name, .. } => ("set", vec![shown(name)]),
             UserAction::Delete(names) => ("delete", names.iter().take(16).map(|name| shown(name)).collect()),
             UserAction::Import(_) => ("import", Vec::new()),
+            UserAction::CheckImport(..) => return self.submit_change(change),
             UserAction::Libraries(_) | UserAction::ReadLibraries => unreachable!("ACL changes no library"),
         };
         let client = &self.requester.client;

@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use annulus::command_line::{Invocation, parse_from};
+use annulus::command_line::{Action, Invocation, parse_action_from};
 use annulus::commands::table;
 use annulus::config::Environment;
 use support::directory::Directory;
@@ -17,12 +17,14 @@ use support::node::{Node, Options, binary, free_ports_for};
 use support::resp::{Client, Reply};
 use support::{machine, wait_until};
 
-use super::{documents, read};
+use super::{documents, read, root};
 
 /// Commands with one of these texts are not run. The shell parses them, and `annulus` parses its own.
 const NOT_RUN: &[(&str, &str)] = &[
     ("10.0.0.", "needs other machines"),
     ("--cluster shop-2", "needs the snapshots of a cluster; `recovery` runs it"),
+    ("shop/admin.toml", "needs other machines; `set_up` runs it"),
+    ("rolling-restart", "needs other machines; `maintenance` runs it"),
     ("forget loss", "needs a cluster that has lost data"),
     ("sudo ", "changes the machine"),
     ("rustup ", "changes the toolchain"),
@@ -162,6 +164,13 @@ impl Reader {
                 self.run(&words, &[]);
             }
             ["annulus", "help" | "version", ..] | ["annulus", "admin", .., "--backup", _] => self.run(&words, &[]),
+            ["annulus", "admin", "configure", name, ..] => {
+                let page = read(&root().join("src/manual/administration.md"));
+                let example = page.split("```").find_map(|part| part.strip_prefix("text\n"));
+                std::fs::write(self.directory.path().join(name), example.expect("the page shows one")).expect("a file");
+                self.serve();
+                self.run(&words, &["--endpoint", &address]);
+            }
             ["annulus", "admin" | "import" | "export", ..] => {
                 self.serve();
                 self.run(&words, &["--endpoint", &address]);
@@ -253,8 +262,8 @@ impl Reader {
         let all = ["annulus"].iter().chain(arguments);
         let all = all.map(|word| if word.ends_with(".toml") { file.as_path() } else { Path::new(word) }.into());
         let machine = || Ok(Environment { affinity: (0..8).collect(), cpu_quota: None, memory_bytes: 64 << 30 });
-        match parse_from(all, machine) {
-            Ok(Invocation::Admin(question)) => {
+        match parse_action_from(all, machine) {
+            Ok(Action::Invocation(Invocation::Admin(question))) => {
                 let row = table::resolve(b"dyn.admin", Some(question.words[0].as_bytes()));
                 assert!(row.is_ok_and(|row| row.check_arity(1 + question.words.len())), "{arguments:?}");
             }
@@ -271,7 +280,9 @@ impl Reader {
             ["admin", question, ..] if HARMLESS.contains(&question) && !has_placeholder => self.follow(span),
             ["help" | "version", ..] if !has_placeholder => self.follow(span),
             ["admin", "snapshot", _] | ["admin", "forget-missing", _, _] => self.parse(&words[1..], ""),
-            [name] | [name @ "admin", "restore"] => self.parse(&[name, "--help"], ""),
+            [name] | [name @ "admin", "restore" | "configure"] | [name @ "admin", "keyspace", "set"] => {
+                self.parse(&[name, "--help"], "")
+            }
             [name, ..] if has_placeholder => self.parse(&[name, "--help"], ""),
             _ => self.parse(&words[1..], ""),
         }

@@ -48,7 +48,7 @@ pub(super) struct PolicyLimits {
 
 /// Parses the words after KEYSPACE, of which there are at least two. The error is the reply.
 pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingChange, String> {
-    let is_set = choice("KEYSPACE", words[0], &[("set", true), ("drop", false)])?;
+    let is_set = choice("KEYSPACE", words[0], &[("set", true), ("drop", false), ("check", true)])?;
     let (pairs, rest) = words[2..].as_chunks::<2>();
     let mut fields: Vec<(String, &[u8])> = Vec::new();
     for [name, value] in pairs {

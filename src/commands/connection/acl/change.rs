@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::users::{UserEdit, UserName, UserReplication, UserTable};
-use annulus_net::resp::writer;
+use annulus_net::resp::{Protocol, writer};
 
 use super::selector::has_spaces;
 use super::user::{DEFAULT, User, hash_password, words};
 use crate::commands::data::functions;
+use crate::commands::fields::Fields;
 use crate::commands::session::SessionCommand;
 use crate::node::Node;
 use crate::node::files::users_file::StoredUsers;
@@ -52,6 +53,10 @@ pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserE
             Ok((edits.collect(), Fulfilled::Reply(reply)))
         }
         UserAction::Import(text) => import(change, table, text),
+        UserAction::CheckImport(text, protocol) => {
+            let (edits, _) = import(change, table, text)?;
+            Ok((Vec::new(), describe(change, table, &edits, *protocol)))
+        }
         UserAction::Libraries(change) => functions::change::edits(change, table),
         UserAction::ReadLibraries => Ok((Vec::new(), Fulfilled::Made)),
     }
@@ -111,6 +116,23 @@ fn import(change: &UserChange, table: &UserTable, text: &[u8]) -> Result<(Vec<Us
     let mut reply = Vec::new();
     writer::simple(&mut reply, &format!("users imported: {}{remark}", edits.len()));
     Ok((edits, Fulfilled::Reply(reply)))
+}
+
+/// A reply that tells for each edit whether it adds its user, changes it, or does nothing.
+fn describe(change: &UserChange, table: &UserTable, edits: &[UserEdit], protocol: Protocol) -> Fulfilled {
+    let mut reply = Vec::new();
+    writer::array_header(&mut reply, edits.len());
+    for UserEdit { name, rules } in edits {
+        let exists = table.rules(name).is_some() || **name == *DEFAULT;
+        let is_same = rules.as_deref() == Some(&current(change, table, name).encode());
+        let effect = match (exists, is_same) {
+            (false, _) => "add",
+            (true, false) => "change",
+            (true, true) => "none",
+        };
+        Fields::new(protocol).text("user", name.escape_ascii()).text("change", effect).write(&mut reply);
+    }
+    Fulfilled::Reply(reply)
 }
 
 /// Makes a change on a node without a cluster. `store` makes the users durable, and may block.
