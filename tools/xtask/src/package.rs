@@ -93,7 +93,9 @@ fn gather(programs: &[PathBuf; 3], site: &Path, files: &Path) -> Result<(), Stri
         copy(program.clone(), name)?;
     }
     let sources = shell::root().join("tools/package");
-    for name in ["annulus.service", "annulus.toml", "scripts/postinst", "scripts/prerm", "scripts/postrm"] {
+    for name in
+        ["annulus.service", "annulus.toml", "seccomp.json", "scripts/postinst", "scripts/prerm", "scripts/postrm"]
+    {
         copy(sources.join(name), name)?;
     }
     copy(sources.join("deb.toml"), "Cargo.toml")?;
