@@ -89,6 +89,8 @@ pub enum Promise {
     Ranges,
     /// The members' replication factors differ by at most one.
     Steps,
+    /// A clean stop, a join, a leave and one broken link cause no error.
+    Maintenance,
 }
 
 impl Promise {
@@ -142,6 +144,7 @@ impl Promise {
             Promise::LastWriter => "the last writer wins on every replica",
             Promise::Ranges => "a range has exactly the keys that exist",
             Promise::Steps => "N1: the replication factor changes by one at a time",
+            Promise::Maintenance => "no client notices maintenance",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

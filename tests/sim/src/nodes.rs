@@ -26,6 +26,7 @@ mod first_join;
 mod host;
 mod long_commands;
 mod machine;
+mod maintenance;
 mod network;
 mod notifications;
 mod phases;
@@ -129,6 +130,8 @@ enum Event {
     RangeStep,
     /// A client of a run with backups goes on.
     BackupClient(usize),
+    /// A client of a run with maintenance goes on.
+    MaintenanceClient(usize),
     /// A stuttering node stands still once more.
     Stutter { node: usize, until: Instant },
 }
@@ -148,6 +151,7 @@ struct World {
     wiretap: Wiretap,
     clients: Clients,
     backups: backups::Backups,
+    maintenance: maintenance::Maintenance,
     cache: CacheClients,
     collections: CollectionClients,
     carts: carts::Carts,
@@ -247,6 +251,7 @@ impl World {
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),
             backups: backups::Backups::default(),
+            maintenance: maintenance::Maintenance::new(seed),
             cache: CacheClients::default(),
             collections: CollectionClients::default(),
             carts: carts::Carts::new(seed, &shape),
@@ -309,6 +314,7 @@ impl World {
             Event::RenewCut => self.renew_cut(),
             Event::RangeStep => self.range_step(),
             Event::BackupClient(number) => self.step_backup_client(number),
+            Event::MaintenanceClient(number) => self.step_maintenance_client(number),
             Event::Stutter { node, until } => self.stutter(node, until),
         }
     }

@@ -73,6 +73,8 @@ pub(super) enum Purpose {
     Backup,
     /// A command of the client with this number in a run with backups.
     BackupClient(usize),
+    /// A command of the client with this number in a run with maintenance.
+    Maintenance(usize),
 }
 
 struct Pending {
@@ -412,6 +414,7 @@ impl World {
             Purpose::Probe => {}
             Purpose::Backup => self.backups.on_reply(reply),
             Purpose::BackupClient(number) => self.on_backup_client_reply(number, reply),
+            Purpose::Maintenance(number) => self.on_maintenance_reply(number, reply),
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),

@@ -105,6 +105,14 @@ pub const WORKLOADS: &[Workload] = &[
         gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was checked".to_owned()) },
     },
     Workload {
+        flag: "maintenance",
+        subject: "restarts, joins, leaves and a broken link, which no client may notice",
+        seeds: super::maintenance::SEEDS,
+        world: |seed, options, _| World::with_maintenance(seed, options),
+        run: World::run_maintenance,
+        gates: |tally| if tally.acknowledged > 0 { Ok(()) } else { Err("no command was answered".to_owned()) },
+    },
+    Workload {
         flag: "backups",
         subject: "backups beside transactions, deletes and expiries",
         seeds: super::backups::SEEDS,

@@ -1,0 +1,292 @@
+//! Runs in which an operator restarts, drains, adds and removes nodes while clients work, or one link breaks.
+//!
+//! No reply may be an error then, and only a node that stops may close a connection. Errors are excused only after a
+//! crash or a cut, which leave writes in doubt. In every case each command must take effect at most once.
+
+mod ledger;
+
+use std::ops::Range;
+
+use annulus_cluster::control_plane::membership::Role;
+
+use super::clients::Purpose;
+use super::machine::{client_address, node_id};
+use super::shape::{COPIES, Shape};
+use super::{Event, World};
+use crate::Options;
+use crate::checkers::{Promise, Violation};
+use crate::clock::{Instant, MILLISECOND, SECOND};
+use crate::faults::Kind;
+use crate::seeds::{Consumer, Random};
+use ledger::{Ledger, Operation};
+
+/// Every seed in this range has this workload.
+pub(super) const SEEDS: Range<u64> = 76_000_000_000..77_000_000_000;
+/// The index of this module's random numbers.
+const RANDOM_INDEX: u64 = 176;
+const CLIENTS_PER_NODE: usize = 2;
+/// For this time after a step begins, and after a node returns, the clients send their commands back to back.
+const BUSY: Instant = 120 * MILLISECOND;
+/// A client's mean pause between two commands, while it is busy and otherwise.
+const BUSY_PAUSE: Instant = 2 * MILLISECOND;
+const IDLE_PAUSE: Instant = 80 * MILLISECOND;
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Restart,
+    DrainAndCancel,
+    ChangeMembers,
+    BreakLink,
+    Crash,
+    CutProposers,
+}
+
+const STEPS: [Step; 9] = [
+    Step::Restart,
+    Step::Restart,
+    Step::Restart,
+    Step::DrainAndCancel,
+    Step::ChangeMembers,
+    Step::ChangeMembers,
+    Step::BreakLink,
+    Step::Crash,
+    Step::CutProposers,
+];
+
+#[derive(Default)]
+struct Client {
+    connection: Option<usize>,
+    pending: Option<Operation>,
+}
+
+pub(super) struct Maintenance {
+    random: Random,
+    clients: Vec<Client>,
+    ledger: Ledger,
+    is_running: bool,
+    busy_until: Instant,
+    /// The node that may close its connections.
+    stopping: Option<usize>,
+    excuses_errors: bool,
+}
+
+impl Maintenance {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            random: Random::new(seed, Consumer::Workload, RANDOM_INDEX),
+            clients: Vec::new(),
+            ledger: Ledger::default(),
+            is_running: false,
+            busy_until: 0,
+            stopping: None,
+            excuses_errors: false,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn with_maintenance(seed: u64, options: &Options) -> Self {
+        let mut random = Random::new(seed, Consumer::Shape, RANDOM_INDEX);
+        let (founders, machines) = *random.pick(&[(3, 3), (3, 3), (3, 4), (4, 4), (4, 5), (5, 5)]);
+        let mut world = Self::with_shape(seed, Shape { machines, ..Shape::without_faults(seed, founders) }, options);
+        // The heartbeats of many cores would take most of a run's time.
+        for machine in &mut world.machines {
+            machine.cores = machine.cores.min(if machines > COPIES { 1 } else { 2 });
+        }
+        world
+    }
+
+    pub(super) fn run_maintenance(&mut self) -> Result<(), Violation> {
+        let mut random = Random::new(self.seed, Consumer::Faults, RANDOM_INDEX);
+        let clients = CLIENTS_PER_NODE * self.shape.machines;
+        for command in Ledger::setup(clients) {
+            self.script(0, &command)?;
+        }
+        self.maintenance.clients.resize_with(clients, Client::default);
+        self.maintenance.is_running = true;
+        (0..clients).for_each(|number| self.after(0, Event::MaintenanceClient(number)));
+        for _ in 0..random.between(1, 3) {
+            self.wait_until_any_node_may_stop()?;
+            self.maintenance.excuses_errors = false;
+            self.keep_clients_busy();
+            self.run_until(self.now + random.between(IDLE_PAUSE / 2, IDLE_PAUSE))?;
+            self.keep_clients_busy();
+            self.take_step(*random.pick(&STEPS), &mut random)?;
+        }
+        self.wait_until_any_node_may_stop()?;
+        self.maintenance.is_running = false;
+        self.heal()?;
+        self.note_lost_connections();
+        let node = self.active_nodes()[0];
+        let replies = self.pipeline(node, "PR 2", &Ledger::final_reads())?;
+        self.tally.keys += replies.len() as u64;
+        self.tally.virtual_ms = self.now / MILLISECOND;
+        self.maintenance.ledger.check(&replies).map_err(|text| Violation::new(Promise::Once, None, text))
+    }
+
+    fn take_step(&mut self, step: Step, random: &mut Random) -> Result<(), Violation> {
+        let mut nodes = self.active_nodes();
+        random.shuffle(&mut nodes);
+        let node = nodes[0];
+        let longest = *random.pick(&[20 * MILLISECOND, SECOND]);
+        let length = random.between(MILLISECOND, longest);
+        self.tell(|| format!("FAULT {step:?} of n{node}, for {} ms", length / MILLISECOND));
+        match step {
+            Step::Restart => {
+                self.maintenance.stopping = Some(node);
+                self.stop(node, length);
+                self.injected.add(Kind::Stop, 1);
+                self.wait_for_return(node)?;
+            }
+            Step::DrainAndCancel => {
+                self.send_admin(node, "DYN.ADMIN DRAIN", Kind::Stop);
+                self.run_until(self.now + BUSY + length)?;
+                self.keep_clients_busy();
+                self.send_admin(node, "DYN.ADMIN DRAIN CANCEL", Kind::Stop);
+            }
+            Step::ChangeMembers => self.join_or_leave(&nodes),
+            Step::BreakLink => {
+                let until = self.now + 3 * length;
+                if random.one_in(2) {
+                    self.reject_until(node, &nodes[1..2], until);
+                } else {
+                    self.network.links[node][nodes[1]].cut_until = until;
+                    self.network.links[nodes[1]][node].cut_until = until;
+                }
+                self.injected.add(Kind::Split, 1);
+                self.run_until(until)?;
+                self.keep_clients_busy();
+            }
+            Step::Crash => {
+                self.maintenance.excuses_errors = true;
+                self.crash(node, length, random.one_in(2));
+                self.injected.add(Kind::Crash, 1);
+                self.wait_for_return(node)?;
+            }
+            Step::CutProposers => {
+                self.maintenance.excuses_errors = true;
+                self.faults.aimed_cuts_until = self.now + SECOND / 2 + length;
+                self.run_until(self.faults.aimed_cuts_until)?;
+            }
+        }
+        self.run_until(self.now + BUSY)?;
+        if self.maintenance.excuses_errors {
+            self.wait_out_errors()?;
+        }
+        self.note_lost_connections();
+        self.maintenance.stopping = None;
+        Ok(())
+    }
+
+    fn join_or_leave(&mut self, active: &[usize]) {
+        let spare = self.shape.machines - 1;
+        if self.role_of(spare) == Some(Role::Joining) {
+            self.send_admin(active[0], &format!("DYN.ADMIN JOIN {}", client_address(spare)), Kind::Join);
+        } else if active.len() > COPIES {
+            self.send_admin(active[0], &format!("DYN.ADMIN LEAVE {}", client_address(active[1])), Kind::Leave);
+        }
+    }
+
+    /// A node's role, as it sees that itself.
+    fn role_of(&self, node: usize) -> Option<Role> {
+        Some(self.machines[node].serving()?.view.get().member(node_id(node))?.role)
+    }
+
+    fn active_nodes(&self) -> Vec<usize> {
+        (0..self.shape.machines).filter(|node| self.role_of(*node) == Some(Role::Active)).collect()
+    }
+
+    fn keep_clients_busy(&mut self) {
+        self.maintenance.busy_until = self.now + BUSY;
+    }
+
+    fn wait_for_return(&mut self, node: usize) -> Result<(), Violation> {
+        self.wait(Promise::Convergence, |world| Some(format!("n{node} {}", world.machines[node].outage()?)))?;
+        self.keep_clients_busy();
+        Ok(())
+    }
+
+    /// Waits as `annulus admin rolling-restart` does.
+    fn wait_until_any_node_may_stop(&mut self) -> Result<(), Violation> {
+        self.wait(Promise::Convergence, |world| {
+            world.unsettled(world.shape.machines).or_else(|| {
+                let objects = |node: &usize| {
+                    let view = world.machines[*node].serving().expect("it is active").view.get();
+                    !view.is_ready() || !view.allows_stopping(node_id(*node))
+                };
+                Some(format!("n{} is not ready, or may not stop", world.active_nodes().into_iter().find(objects)?))
+            })
+        })
+    }
+
+    /// Waits until the commands that a fault has struck have ended.
+    fn wait_out_errors(&mut self) -> Result<(), Violation> {
+        self.maintenance.is_running = false;
+        self.heal()?;
+        self.maintenance.is_running = true;
+        Ok(())
+    }
+
+    /// Sends a client's next command, unless it waits for a reply or for its node.
+    pub(super) fn step_maintenance_client(&mut self, number: usize) {
+        let pause = if self.now < self.maintenance.busy_until { BUSY_PAUSE } else { IDLE_PAUSE };
+        let delay = 1 + self.maintenance.random.waiting(pause);
+        self.after(delay, Event::MaintenanceClient(number));
+        self.note_lost_connection(number);
+        let node = number / CLIENTS_PER_NODE;
+        let Client { connection, pending } = &self.maintenance.clients[number];
+        if pending.is_some() || !self.maintenance.is_running || self.role_of(node) != Some(Role::Active) {
+            return;
+        }
+        let connection = match *connection {
+            Some(connection) => connection,
+            None if self.machines[node].serving().is_some_and(|it| it.view.get().is_ready()) => {
+                self.add_visitor(node).0
+            }
+            None => return,
+        };
+        let operation = self.maintenance.ledger.draw(number, &mut self.maintenance.random);
+        self.maintenance.clients[number] = Client { connection: Some(connection), pending: Some(operation) };
+        self.tally.requests += 1;
+        self.send_command(connection, &operation.command(), Purpose::Maintenance(number));
+    }
+
+    fn note_lost_connections(&mut self) {
+        (0..self.maintenance.clients.len()).for_each(|number| self.note_lost_connection(number));
+    }
+
+    fn note_lost_connection(&mut self, number: usize) {
+        let client = &mut self.maintenance.clients[number];
+        if client.connection.is_none_or(|connection| self.clients.is_connected(connection)) {
+            return;
+        }
+        if let Some(operation) = std::mem::take(client).pending {
+            self.maintenance.ledger.on_doubt(operation);
+        }
+        let node = number / CLIENTS_PER_NODE;
+        if self.maintenance.stopping != Some(node) && !self.maintenance.excuses_errors {
+            let text = format!("n{node} has closed a connection");
+            self.probes.violation = Some(Violation::new(Promise::Maintenance, None, text));
+        }
+    }
+
+    pub(super) fn on_maintenance_reply(&mut self, number: usize, reply: &[u8]) {
+        let operation = self.maintenance.clients[number].pending.take().expect("the client waits for a reply");
+        let reply = String::from_utf8_lossy(reply).trim_end().replace("\r\n", " ");
+        let describe = || format!("n{} answers {} with {reply}", number / CLIENTS_PER_NODE, operation.command());
+        if !reply.starts_with('-') {
+            self.tally.acknowledged += 1;
+            if let Err(why) = self.maintenance.ledger.on_reply(operation, &reply) {
+                self.probes.violation = Some(Violation::new(Promise::Once, None, format!("{}: {why}", describe())));
+            }
+            return;
+        }
+        self.tally.refused += 1;
+        if reply.starts_with("-INDOUBT") {
+            self.maintenance.ledger.on_doubt(operation);
+        }
+        if !self.maintenance.excuses_errors {
+            self.probes.violation = Some(Violation::new(Promise::Maintenance, None, describe()));
+        }
+    }
+}
