@@ -12,6 +12,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
@@ -162,6 +163,7 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
     let loading =
         loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
     let http = health.serve(&config, &security).map_err(|error| BootError::System(error.to_string()))?;
+    let began_empty = !config.data.join(crate::node_meta::FILE_NAME).exists();
     let (meta_file, mut meta, migrate_from) =
         identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), &config), &health.startup)?;
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));
@@ -172,6 +174,7 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
     let is_restarted_member = membership::knows_others(&meta, &map);
     security.check_users(&config, &meta, &meta_file, is_alone)?;
     let (node, inbox) = new_node(config, &meta, &health, &security, secrets.clone())?;
+    node.began_empty.store(began_empty, Ordering::Relaxed);
     if node.control.is_none() {
         node.publish_settings(map.settings());
     }

@@ -144,6 +144,8 @@ pub struct Node {
     pub(crate) settings_lock: SettingsLock,
     pub(crate) backups: Backups,
     pub(crate) drain: NodeDrain,
+    /// This process has found its data directory empty.
+    pub(crate) began_empty: AtomicBool,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -237,6 +239,7 @@ impl Node {
             settings_lock: SettingsLock::default(),
             backups: Backups::new(map.partitions()),
             drain: NodeDrain::default(),
+            began_empty: AtomicBool::new(false),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,

@@ -95,29 +95,34 @@ fn line(key: &str, value: &str) -> String {
 
 impl Init {
     pub(super) fn run(&self) -> Result<String, AdminError> {
-        let files = self.plan().map_err(|why| AdminError::Usage(format!("{why}. Nothing was written")))?;
+        let mut files = Files::new(&self.directory);
+        let advice = self.plan(&mut files).map_err(|why| AdminError::Usage(format!("{why}. Nothing was written")))?;
         let written = files.write().map_err(AdminError::Refused)?;
         if written.is_empty() {
             return Ok(
-                "All files exist already. To renew a node's certificate, delete node.crt and node.key first.".into()
+                "The files of these hosts exist already. To renew a certificate, delete node.crt and node.key first."
+                    .into(),
             );
         }
-        let admin = format!("annulus admin --config {}", files.path("admin.toml"));
-        Ok(format!(
-            "Wrote:\n  {}\n\nKeep this directory secret. Copy each host's directory to its machine, and start the nodes. Then run:\n  \
-             {admin} status\n  {admin} configure {}",
-            written.join("\n  "),
-            files.path("cluster.conf")
-        ))
+        Ok(format!("Wrote:\n  {}\n\n{advice}", written.join("\n  ")))
     }
 
-    fn plan(&self) -> Result<Files, String> {
+    /// Adds the missing files, and returns what the operator does next.
+    fn plan(&self, files: &mut Files) -> Result<String, String> {
+        let mut names = self.hosts.iter().map(Host::endpoint).chain(self.set.iter().map(|(key, _)| key.clone()));
         let mut seen = BTreeSet::new();
-        if let Some(twin) = self.hosts.iter().find(|host| !seen.insert(host.endpoint())) {
-            return Err(format!("{} is given twice", twin.endpoint()));
+        if let Some(twin) = names.find(|name| !seen.insert(name.clone())) {
+            return Err(format!("{twin} is given twice"));
         }
-        let mut files = Files::new(&self.directory);
-        let Some(template) = files.read(TEMPLATE)? else { return self.plan_cluster(files) };
+        let admin = format!("annulus admin --config {}", files.path("admin.toml"));
+        let Some(template) = files.read(TEMPLATE)? else {
+            self.plan_cluster(files)?;
+            return Ok(format!(
+                "Keep this directory secret. Copy each host's directory to its machine, and start the nodes. Then run:\n  \
+                 {admin} status --check\n  {admin} configure {}",
+                files.path("cluster.conf")
+            ));
+        };
         if self.cluster.is_some() || self.config_dir.is_some() || !self.set.is_empty() {
             return Err(format!(
                 "{} has this cluster's settings: change them there, not by flags",
@@ -125,12 +130,20 @@ impl Init {
             ));
         }
         for host in &self.hosts {
-            plan_node(&mut files, host, &template, "")?;
+            plan_node(files, host, &template, "")?;
         }
-        Ok(files)
+        Ok(format!(
+            "Copy these files to their machines. A node with a new annulus.toml founds no cluster: start it, and unless it \
+             replaces a member, run:\n  {admin} join --endpoint HOST:PORT"
+        ))
     }
 
-    fn plan_cluster(&self, mut files: Files) -> Result<Files, String> {
+    fn plan_cluster(&self, files: &mut Files) -> Result<(), String> {
+        // The new founders would make a second cluster with the secret of the first.
+        let is_foreign = |name: &String| self.hosts.iter().all(|host| host.directory() != *name);
+        if let Some(other) = files.node_directories().into_iter().find(is_foreign) {
+            return Err(format!("{} is missing, although {other} has its files: restore it", files.path(TEMPLATE)));
+        }
         let founders = self.hosts.len();
         if founders > ConfigLimits::FOUNDERS_MAX.into() {
             return Err(format!("begin with at most {} hosts, and add the others later", ConfigLimits::FOUNDERS_MAX));
@@ -141,16 +154,16 @@ impl Init {
             files.add("ca.crt", authority.certificate());
         }
         files.ensure("secret", random_line)?;
-        let template = self.template(&password(&mut files, "admin.password")?)?;
+        let template = self.template(&password(files, "admin.password")?)?;
         let endpoint = line("endpoint", &self.hosts[0].endpoint());
         files.ensure("admin.toml", || Ok(endpoint + "password-file = \"admin.password\"\ncacert = \"ca.crt\"\n"))?;
-        let hash = hex(&hash_password(password(&mut files, "app.password")?.as_bytes()));
+        let hash = hex(&hash_password(password(files, "app.password")?.as_bytes()));
         files.ensure("cluster.conf", || Ok(include_str!("init/cluster.conf").replace("{hash}", &hash)))?;
         for host in &self.hosts {
-            plan_node(&mut files, host, &template, &format!("found = {founders}\n"))?;
+            plan_node(files, host, &template, &format!("found = {founders}\n"))?;
         }
         files.add(TEMPLATE, template);
-        Ok(files)
+        Ok(())
     }
 
     /// The settings that all nodes share.
@@ -208,8 +221,10 @@ fn plan_node(files: &mut Files, host: &Host, template: &str, founding: &str) -> 
 /// Refuses settings with which no node would start. The node's machine is not known, so this assumes an ample one.
 fn check(settings: &str) -> Result<(), String> {
     let mut sources = Sources::parse(TEMPLATE, settings).map_err(|error| error.to_string())?;
-    sources.flag("cores", Raw::Text("1".to_owned()));
-    let machine = Environment { affinity: vec![0], cpu_quota: None, memory_bytes: 1 << 44 };
+    if !settings.parse::<toml::Table>().is_ok_and(|table| table.contains_key("cores")) {
+        sources.flag("cores", Raw::Text("1".to_owned()));
+    }
+    let machine = Environment { affinity: (0..1024).collect(), cpu_quota: None, memory_bytes: 1 << 44 };
     match Config::build(&sources, &machine) {
         Err(error) if !error.is_unresolved_name() => Err(error.to_string()),
         _ => Ok(()),

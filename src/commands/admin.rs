@@ -29,6 +29,7 @@ pub(crate) mod survey;
 mod upgrade;
 
 use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::Ordering;
 
 use annulus_cluster::control_plane::membership::{Setting, SettingChange};
 use annulus_cluster::placement::route::Routes;
@@ -319,6 +320,7 @@ fn node_status(context: &SessionCommand<'_>) -> Fields {
         .optional("backup_to", node.config.backup.target.as_ref())
         .count("backup_age_s", node.backups.age_s(context.now_ms))
         .optional("backup_error", node.backups.error())
+        .flag("began_empty", node.began_empty.load(Ordering::Relaxed))
 }
 
 fn core_status<D: Disk>(part: &CorePart<'_, D>) -> Fields {

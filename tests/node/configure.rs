@@ -75,6 +75,9 @@ fn one_wrong_line_changes_nothing() {
         assert!(!has_succeeded && said.contains("line 6: ") && said.contains(why), "{said}");
         assert_eq!(server.state(), empty, "{line}");
     }
+    let (said, has_succeeded) = server.configure(format!("{FILE}user {} on\n", "x".repeat(300)), "");
+    assert!(!has_succeeded && said.contains("Nothing was changed"), "{said}");
+    assert_eq!(server.state(), empty);
     let (said, has_succeeded) = admin(server.node.port, "keyspace set cart:\u{a0}preset\u{a0}cart");
     assert!(!has_succeeded && said.contains("no-break space"), "{said}");
 }

@@ -107,6 +107,20 @@ fn a_rolling_restart_stops_at_the_first_doubt() {
         let (found, said) = outcome(command, flags);
         assert!(found == Some(code) && said.contains(text) && !said.contains("[2/3]"), "{command}: {found:?} {said}");
     }
+    assert!(admin(ports[2], "drain").1);
+    assert!(outcome("true {port}", &[]).1.contains("is drained"));
+    assert!(admin(ports[2], "drain cancel").1);
+    wait_until_healthy(&ports);
+
+    let mut tool = rolling_restart(ports[0], "true {port}", &[]);
+    wait_until("the first command", || tool.output().contains("[1/3]"));
+    let first = ports.iter().position(|port| tool.output().contains(&format!("true {port}"))).expect("it names one");
+    cluster.stop(first);
+    cluster.wipe(first);
+    cluster.restart(first);
+    assert!(!tool.wait(TIMEOUT).expect("it ends").success());
+    assert!(tool.output().contains("without its data directory"), "{}", tool.output());
+
     cluster.kill(1);
     let (code, said) = outcome("true {port}", &[]);
     assert!(code == Some(1) && said.contains("No member was restarted"), "{said}");

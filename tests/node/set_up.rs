@@ -94,7 +94,8 @@ fn init_overwrites_nothing_and_writes_nothing_after_a_mistake() {
     refuses("annulus init shop 127.0.0.1,127.0.0.2", "separate hosts with spaces");
     refuses("annulus init shop 127.0.0.1 --set durabilty=sync", "durabilty");
     refuses("annulus init shop 127.0.0.1 --set deadline=soon", "not a duration");
-    succeed(here, "annulus init shop 127.0.0.1 127.0.0.2 localhost");
+    refuses("annulus init shop 127.0.0.1 --set cores=many", "cores");
+    succeed(here, "annulus init shop 127.0.0.1 127.0.0.2 localhost --set cores=32");
     let before = contents();
     assert!(succeed(here, "annulus init shop 127.0.0.1 localhost").contains("exist already"));
     assert_eq!(contents(), before);
@@ -103,4 +104,6 @@ fn init_overwrites_nothing_and_writes_nothing_after_a_mistake() {
     refuses("annulus init shop localhost", "only one of");
     std::fs::remove_file(here.join("shop/localhost/node.crt")).expect("it exists");
     assert!(succeed(here, "annulus init shop localhost").contains("localhost/node.crt"));
+    std::fs::remove_file(here.join("shop/template.toml")).expect("it exists");
+    refuses("annulus init shop 127.0.0.4", "template.toml is missing");
 }

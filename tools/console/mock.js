@@ -85,6 +85,7 @@ function repliesOf(size) {
   const usual = { role: "active", cores: 8, incarnation: 1, handing_over: 0, needed: false, slow: false, fault: "-" };
   const members = nodes.map((at) => ({
     ...usual,
+    version: "0.4.0",
     node: id(at),
     address: address(at),
     zone: `rack-${Math.floor((3 * at) / size)}`,

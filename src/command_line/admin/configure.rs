@@ -192,6 +192,9 @@ impl Configure {
                 self.check(client, &command(["DYN.ADMIN", "USERS", "CHECK"], [acl_file(&file.users).into()]), "")?;
             for (line, row) in file.users.iter().zip(rows(Some(&checked))) {
                 defined.insert(text(row, "user"));
+                if let Some(Value::Text(warning)) = row.field("warning") {
+                    eprintln!("annulus: line {}: {warning}", line.0);
+                }
                 match text(row, "change").as_str() {
                     "none" => plan.unchanged += 1,
                     change => {

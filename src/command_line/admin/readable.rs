@@ -6,9 +6,19 @@ use super::Value;
 use super::members::Member;
 
 /// The fields that name members by their ids.
-const MEMBER_FIELDS: [&str; 6] = ["node", "nodes", "target", "first_owner", "from", "to"];
+const MEMBER_FIELDS: [&str; 7] = ["node", "nodes", "target", "hint_for", "first_owner", "from", "to"];
 /// The last second that RFC 3339 can show.
 const LAST_UNIX_MS: u64 = 253_402_300_799_000;
+
+/// A field's name without a unit of time, because its values show their own.
+pub(super) fn heading(field: &str) -> String {
+    let shortened = ["_unix_ms", "_us", "_ms", "_s", "_seconds"].into_iter().find_map(|unit| field.strip_suffix(unit));
+    match field {
+        "unix_ms" => "time".to_owned(),
+        "seconds" => field.to_owned(),
+        _ => shortened.unwrap_or(field).replace("seconds", "time"),
+    }
+}
 
 /// The text of a field's value.
 pub(super) fn cell(field: &str, value: &Value) -> String {
@@ -17,6 +27,8 @@ pub(super) fn cell(field: &str, value: &Value) -> String {
     let has = |word| field.split('_').any(|part| part == word);
     let text = if field.ends_with("unix_ms") {
         time(number)
+    } else if field == "bytes_per_second" {
+        bytes(number) + "/s"
     } else if has("bytes") {
         bytes(number)
     } else if field.ends_with("_us") {
@@ -126,6 +138,12 @@ mod tests {
         ] {
             assert_eq!(cell(field, &Value::Integer(number)), text, "{field}");
         }
+    }
+
+    #[test]
+    fn a_heading_has_no_unit_of_time() {
+        let fields = ["p99_us", "oldest_unix_ms", "unix_ms", "uptime_seconds", "seconds_left", "per_second", "keys"];
+        assert_eq!(fields.map(heading), ["p99", "oldest", "time", "uptime", "time_left", "per_second", "keys"]);
     }
 
     #[test]

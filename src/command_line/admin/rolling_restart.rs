@@ -54,12 +54,11 @@ impl Report {
         self.status.field(part).and_then(|part| part.field(field)).map(Value::shown).unwrap_or_default()
     }
 
-    /// The ids of the members that have not been removed, and whose row has `needed` if that is asked for.
-    fn members(&self, only_needed: bool) -> BTreeSet<String> {
+    /// The ids of the members whose rows in the status have this value in a field.
+    fn members_with(&self, field: &str, is_wanted: impl Fn(&str) -> bool) -> BTreeSet<String> {
         let Some(Value::List(rows)) = self.status.field("members") else { return BTreeSet::new() };
         let text = |row: &Value, field| row.field(field).map(Value::shown).unwrap_or_default();
-        let counts = |row: &&Value| text(row, "role") != "removed" && (!only_needed || text(row, "needed") == "yes");
-        rows.iter().filter(counts).map(|row| text(row, "node")).collect()
+        rows.iter().filter(|row| is_wanted(&text(row, field))).map(|row| text(row, "node")).collect()
     }
 }
 
@@ -98,7 +97,9 @@ impl RollingRestart {
         for turn in 0..targets.len() {
             let before = targets[turn].process.version.clone();
             if !self.dry_run {
-                self.restart(&dialer, &mut targets, turn).map_err(|why| stopped(&why, &targets, turn))?;
+                self.await_health(&dialer, &targets, Some(&targets[turn]))
+                    .map_err(|why| stopped(&why, &targets, turn, turn))?;
+                self.restart(&dialer, &mut targets, turn).map_err(|why| stopped(&why, &targets, turn, turn + 1))?;
             }
             let Target { node, address, command, process } = &targets[turn];
             let last = if self.dry_run { ("command", command) } else { ("version_after", &process.version) };
@@ -106,7 +107,8 @@ impl RollingRestart {
             rows.push(Value::Map(fields.map(|(name, text)| (name.to_owned(), Value::Text(text.clone()))).into()));
         }
         if !self.dry_run {
-            self.await_health(&dialer, &targets, None).map_err(|why| stopped(&why, &targets, targets.len()))?;
+            let all = targets.len();
+            self.await_health(&dialer, &targets, None).map_err(|why| stopped(&why, &targets, all, all))?;
         }
         let rows = Value::List(rows);
         Ok(if self.question.json { rows.to_json() } else { table::render(&rows) })
@@ -140,7 +142,6 @@ impl RollingRestart {
     }
 
     fn restart(&self, dialer: &Dialer, targets: &mut [Target], turn: usize) -> Result<(), String> {
-        self.await_health(dialer, targets, Some(&targets[turn]))?;
         let place = format!("[{}/{}]", turn + 1, targets.len());
         let target = &mut targets[turn];
         let began = Instant::now();
@@ -152,8 +153,10 @@ impl RollingRestart {
             Err(error) if error.is_denial() => Err(error.to_string()),
             Err(error) => Ok(Err(error.to_string())),
         })?;
-        if report.text("node", "node_id") != target.node {
-            return Err(format!("{} has returned as another node, so it has lost its data directory", target.address));
+        let has_lost_files =
+            report.text("node", "began_empty") == "yes" && report.text("node", "durability") != "memory";
+        if has_lost_files || report.text("node", "node_id") != target.node {
+            return Err(format!("{} has returned without its data directory", target.address));
         }
         target.process = report.process;
         let seconds = began.elapsed().as_secs_f64();
@@ -173,7 +176,10 @@ impl RollingRestart {
                 None if began.elapsed() < self.timeout => std::thread::sleep(POLL),
                 None => {
                     child.kill().and_then(|()| child.wait()).map_err(failed)?;
-                    return Err(format!("the command has not ended within {}", format_long_duration(self.timeout)));
+                    let timeout = format_long_duration(self.timeout);
+                    return Err(format!(
+                        "the command has not ended within {timeout}; what it has started may still run"
+                    ));
                 }
             }
         }
@@ -184,19 +190,22 @@ impl RollingRestart {
         let nodes: BTreeSet<String> = targets.iter().map(|target| target.node.clone()).collect();
         self.wait(|| {
             let mut obstacle = None;
-            for Target { address, process, .. } in targets {
+            for Target { node, address, process, .. } in targets {
                 let report = report_of(dialer, address).map_err(|error| error.to_string())?;
                 let line = report.text("safety", "text");
                 if report.process != *process {
                     return Err(format!("{address} has restarted out of turn"));
                 }
-                if report.members(false) != nodes {
+                if report.members_with("role", |role| role != "removed") != nodes {
                     return Err(format!("{address} reports that the members have changed"));
+                }
+                if report.members_with("fault", |fault| fault == "draining").contains(node) {
+                    return Err(format!("{address} is drained: restart it first, or send it `drain cancel`"));
                 }
                 if report.text("safety", "healthy") != "yes" || report.text("safety", "partitions_moving") != "0" {
                     obstacle.get_or_insert(line);
                 } else if let Some(next) = next
-                    && report.members(true).contains(&next.node)
+                    && report.members_with("needed", |needed| needed == "yes").contains(&next.node)
                 {
                     return Err(format!("even the healthy cluster cannot do without {}: {line}", next.address));
                 }
@@ -227,18 +236,15 @@ impl RollingRestart {
     }
 }
 
-/// The error of a run that has restarted the first `done` members.
-fn stopped(why: &str, targets: &[Target], done: usize) -> AdminError {
-    let names = |targets: &[Target]| match targets {
-        [] => "none".to_owned(),
-        _ => targets.iter().map(|target| target.address.as_str()).collect::<Vec<_>>().join(", "),
-    };
-    let (done, left) = targets.split_at(done);
-    AdminError::Refused(format!(
-        "the rolling restart has stopped: {why}\ndone: {}\nnot done: {}",
-        names(done),
-        names(left)
-    ))
+/// The error of a run that has restarted the first `done` members, and has run the command for the first `begun`.
+fn stopped(why: &str, targets: &[Target], done: usize, begun: usize) -> AdminError {
+    let mut text = format!("the rolling restart has stopped: {why}");
+    let groups = [("restarted", 0..done), ("to be checked", done..begun), ("untouched", begun..targets.len())];
+    for (state, group) in groups.into_iter().filter(|(_, group)| !group.is_empty()) {
+        let addresses: Vec<&str> = targets[group].iter().map(|target| target.address.as_str()).collect();
+        text += &format!("\n{state}: {}", addresses.join(", "));
+    }
+    AdminError::Refused(text)
 }
 
 #[cfg(test)]

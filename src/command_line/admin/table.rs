@@ -28,7 +28,10 @@ fn blocks_of(value: &Value, blocks: &mut Vec<String>) {
             let (nested, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, value)| is_nested(value));
             if !plain.is_empty() || (nested.is_empty() && said.is_empty()) {
                 blocks.push(aligned(
-                    plain.iter().map(|(name, value)| vec![name.clone(), readable::cell(name, value)]).collect(),
+                    plain
+                        .iter()
+                        .map(|(name, value)| vec![readable::heading(name), readable::cell(name, value)])
+                        .collect(),
                     &[],
                 ));
             }
@@ -77,7 +80,10 @@ fn table(items: &[Value]) -> String {
         |at: usize| rows.iter().all(|row| matches!(row[at], Value::Integer(_) | Value::Number(_) | Value::Null));
     let right: Vec<bool> = (0..columns.len()).map(is_number).collect();
     let cells = rows.iter().map(|row| columns.iter().zip(row).map(|(name, cell)| readable::cell(name, cell)).collect());
-    aligned(std::iter::once(columns.clone()).chain(cells).collect(), &right)
+    aligned(
+        std::iter::once(columns.iter().map(|name| readable::heading(name)).collect()).chain(cells).collect(),
+        &right,
+    )
 }
 
 /// Aligns rows in columns. The columns that `right` flags are right-aligned.

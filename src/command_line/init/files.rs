@@ -22,6 +22,14 @@ impl Files {
         self.directory.join(name).display().to_string()
     }
 
+    /// The names of the directories that have a node's configuration.
+    pub(super) fn node_directories(&self) -> Vec<String> {
+        // A directory that cannot be listed is new, or fails when its files are read.
+        let entries = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let nodes = entries.filter(|entry| entry.path().join("annulus.toml").exists());
+        nodes.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    }
+
     /// The text of a file, if it exists or is about to.
     pub(super) fn read(&self, name: &str) -> Result<Option<String>, String> {
         if let Some((_, text)) = self.new.iter().find(|(new, _)| new == name) {

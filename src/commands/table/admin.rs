@@ -126,7 +126,7 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdmin, Session, "[FINALIZE]", "O(N) for N nodes",
             "Returns whether the last upgrade is finalized, or finalizes it. Older versions cannot run afterwards.");
     "dyn.admin|users" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
-        => served(DynAdminUsers, Session, "[<IMPORT | CHECK> text]", "O(N) for N users",
+        => served(DynAdminUsers, Session, "[IMPORT text | CHECK text]", "O(N) for N users",
             "Returns the users and their rules, defines those of an ACL file anew, or returns what that would change.");
     "dyn.admin|weight" 4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminWeight, Session, "node weight", "O(N) for N partitions",

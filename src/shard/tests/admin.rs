@@ -27,14 +27,14 @@ fn status_of_the_node_and_of_every_core() {
         let reply = cluster.ask(client, "DYN.ADMIN STATUS").remove(0);
         assert!(
             reply
-                .starts_with("*8|$4|node|*58|$7|node_id|$12|00000000004d|$12|cluster_name|$-1|$10|cluster_id|$32|0909"),
+                .starts_with("*8|$4|node|*60|$7|node_id|$12|00000000004d|$12|cluster_name|$-1|$10|cluster_id|$32|0909"),
             "{reply}"
         );
         assert!(reply.contains("|$6|safety|*24|$5|state|$4|SAFE|$4|text|$"), "{reply}");
         assert!(reply.contains("|$5|cores|*2|*16|$4|core|:0|$4|keys|:3|"), "{reply}");
         for (name, expected) in [
             ("incarnation", vec![":1"; 2]),
-            ("version", vec![env!("CARGO_PKG_VERSION")]),
+            ("version", vec![env!("CARGO_PKG_VERSION"); 2]),
             ("phase", vec!["ready"]),
             ("durability", vec!["sync"]),
             // Reported three times: for the node, its member entry, and the cluster.
@@ -56,7 +56,7 @@ fn status_of_the_node_and_of_every_core() {
         assert!(segments.iter().all(|segments| *segments > 0), "{reply}");
     }
     let reply = cluster.ask(clients[1], "HELLO 3; DYN.ADMIN STATUS").remove(1);
-    assert!(reply.starts_with("%4|$4|node|%29|") && reply.contains("|$5|cores|*2|%8|$4|core|:0|"), "{reply}");
+    assert!(reply.starts_with("%4|$4|node|%30|") && reply.contains("|$5|cores|*2|%8|$4|core|:0|"), "{reply}");
     assert_eq!(values(&reply, "read_only"), ["#f", "#f"]);
 }
 

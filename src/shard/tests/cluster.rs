@@ -83,7 +83,7 @@ fn members_and_ring() {
     let mut cluster = three();
     let client = cluster.connect(1);
     let members = cluster.ask(client, "DYN.ADMIN MEMBERS").remove(0);
-    assert!(members.starts_with("*4|*26|$4|node|$12|000000000001|$4|self|:0|$4|role|$6|active|$2|up|:1|"), "{members}");
+    assert!(members.starts_with("*4|*28|$4|node|$12|000000000001|$4|self|:0|$4|role|$6|active|$2|up|:1|"), "{members}");
     assert!(members.contains("|$4|node|$12|00000000004d|$4|self|:1|"), "{members}");
     cluster.node.skews.note(NodeId::new(1), -61_000);
     let status = cluster.ask(client, "DYN.ADMIN STATUS").remove(0);

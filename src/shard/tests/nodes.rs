@@ -136,7 +136,9 @@ impl Fleet {
             let routes = Arc::new(
                 routes.with_keyspaces(Arc::new(map.settings().keyspaces_in_force(cluster.node.config.is_cache()))),
             );
-            cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, ring, |_| None));
+            let mut view = ClusterView::of(self.views, node_id(at), &map, routes, ring, |_| None);
+            view.health.demoted.extend(demoted);
+            cluster.node.view.publish(view);
         }
     }
 

@@ -180,6 +180,7 @@ const OMITTED: &[(&str, &str)] = &[
     ("dyn.xdump dyn.backup|dump", "cursor selection"),
     ("dyn.backup", "cut"),
     ("dyn.admin", "number node FINALIZE IMPORT"),
+    ("dyn.admin|users", "CHECK"),
     ("client|tracking", "REDIRECT OPTIN OPTOUT"),
     ("client|list", "TYPE"),
     ("command|list", "MODULE ACLCAT"),

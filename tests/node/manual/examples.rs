@@ -140,8 +140,10 @@ impl Reader {
         if let Some(why) = why_not_run(&line) {
             eprintln!("not run, because it {why}: {line}");
             assert!(Command::new("sh").args(["-nc", &line]).status().expect("a shell").success(), "{line}");
-            if let ["annulus", arguments @ ..] | ["sudo", "-u", _, "annulus", arguments @ ..] = &words[..] {
-                self.parse(arguments, "");
+            for words in command.lines().map(|line| self::words(line.split(" # ").next().unwrap_or_default())) {
+                if let ["annulus", arguments @ ..] | ["sudo", "-u", _, "annulus", arguments @ ..] = &words[..] {
+                    self.parse(arguments, "");
+                }
             }
             return;
         }

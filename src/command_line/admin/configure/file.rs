@@ -35,6 +35,14 @@ impl Definitions {
         }
         let (kind, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
         if kind.eq_ignore_ascii_case("user") {
+            // The node would take the quotes for a part of the password, or quote a detached password in its error.
+            if rest
+                .split_ascii_whitespace()
+                .any(|rule| rule == ">" || rule.starts_with(">\"") || rule.starts_with(">'"))
+            {
+                return Err("write a password right after `>`, without quotes or spaces, or give `#` and its SHA-256"
+                    .to_owned());
+            }
             self.users.push((number, format!("user {rest}")));
             return Ok(());
         }
@@ -88,6 +96,8 @@ mod tests {
             ("keyspace “cart:” preset cart", "typographic quote"),
             ("keyspace \"cart: preset cart", "not closed"),
             ("keyspace cart: preset cart # carts", "line of its own"),
+            ("user shop on >\"secret\"", "without quotes"),
+            ("user shop on > secret", "without quotes"),
             ("keyspace", "needs a prefix"),
             ("keyspaces cart:", "neither"),
         ] {

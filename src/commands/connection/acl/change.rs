@@ -21,6 +21,9 @@ use crate::node::shared::users::{UserAction, UserChange};
 const NOPASS: &str = "other machines can reach this node: a user that is on needs a password, unless the node is started \
                       with --insecure";
 
+const STAYS_PROTECTED: &str =
+    "`default` keeps its passwords, and stays off if it was: ACL SETUSER default on nopass opens it";
+
 /// The request for an action. Routing gives it its token.
 pub(super) fn request(context: &SessionCommand<'_>, action: UserAction) -> UserChange {
     let default_password =
@@ -52,10 +55,18 @@ pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserE
             let edits = names.into_iter().map(|name| UserEdit { name: UserName::clone(name), rules: None });
             Ok((edits.collect(), Fulfilled::Reply(reply)))
         }
-        UserAction::Import(text) => import(change, table, text),
+        UserAction::Import(text) => {
+            let (edits, stays_protected) = import(change, table, text)?;
+            let remark = if stays_protected { format!("; {STAYS_PROTECTED}") } else { String::new() };
+            let mut reply = Vec::new();
+            writer::simple(&mut reply, &format!("users imported: {}{remark}", edits.len()));
+            Ok((edits, Fulfilled::Reply(reply)))
+        }
         UserAction::CheckImport(text, protocol) => {
-            let (edits, _) = import(change, table, text)?;
-            Ok((Vec::new(), describe(change, table, &edits, *protocol)))
+            let (edits, stays_protected) = import(change, table, text)?;
+            // Only the limits count here, so any author and time will do.
+            table.prepare(&edits, NodeId::new(1), 0).map_err(|limit| limit.to_string())?;
+            Ok((Vec::new(), describe(change, table, &edits, stays_protected, *protocol)))
         }
         UserAction::Libraries(change) => functions::change::edits(change, table),
         UserAction::ReadLibraries => Ok((Vec::new(), Fulfilled::Made)),
@@ -89,14 +100,15 @@ fn edit(change: &UserChange, user: User) -> Result<UserEdit, String> {
 }
 
 /// Parses an ACL file: each line `user NAME RULES` defines a user anew. Empty lines and comments are skipped.
-fn import(change: &UserChange, table: &UserTable, text: &[u8]) -> Result<(Vec<UserEdit>, Fulfilled), String> {
-    let (mut edits, mut names, mut remark) = (Vec::new(), BTreeSet::new(), "");
+/// Also returns whether `default` stays protected although the file would open it.
+fn import(change: &UserChange, table: &UserTable, text: &[u8]) -> Result<(Vec<UserEdit>, bool), String> {
+    let (mut edits, mut names, mut stays_protected) = (Vec::new(), BTreeSet::new(), false);
     let mut define = |name: &[u8], rules: &[&[u8]]| {
         let mut user = User::new(name.into());
         apply(&mut user, rules)?;
         // Redis writes `user default on nopass` into every file, unless that user was changed.
         if name == DEFAULT && user.stay_protected(current(change, table, name)) {
-            remark = "; `default` keeps its passwords, and stays off if it was: ACL SETUSER default on nopass opens it";
+            stays_protected = true;
         }
         edit(change, user)
     };
@@ -113,13 +125,17 @@ fn import(change: &UserChange, table: &UserTable, text: &[u8]) -> Result<(Vec<Us
     if edits.is_empty() {
         return Err("the file has no line `user NAME RULES`".to_owned());
     }
-    let mut reply = Vec::new();
-    writer::simple(&mut reply, &format!("users imported: {}{remark}", edits.len()));
-    Ok((edits, Fulfilled::Reply(reply)))
+    Ok((edits, stays_protected))
 }
 
 /// A reply that tells for each edit whether it adds its user, changes it, or does nothing.
-fn describe(change: &UserChange, table: &UserTable, edits: &[UserEdit], protocol: Protocol) -> Fulfilled {
+fn describe(
+    change: &UserChange,
+    table: &UserTable,
+    edits: &[UserEdit],
+    stays_protected: bool,
+    protocol: Protocol,
+) -> Fulfilled {
     let mut reply = Vec::new();
     writer::array_header(&mut reply, edits.len());
     for UserEdit { name, rules } in edits {
@@ -130,7 +146,11 @@ fn describe(change: &UserChange, table: &UserTable, edits: &[UserEdit], protocol
             (true, false) => "change",
             (true, true) => "none",
         };
-        Fields::new(protocol).text("user", name.escape_ascii()).text("change", effect).write(&mut reply);
+        Fields::new(protocol)
+            .text("user", name.escape_ascii())
+            .text("change", effect)
+            .optional("warning", (stays_protected && **name == *DEFAULT).then_some(STAYS_PROTECTED))
+            .write(&mut reply);
     }
     Fulfilled::Reply(reply)
 }
