@@ -165,7 +165,7 @@ fn a_node_serves_the_streams_of_the_fixture() {
     assert_eq!(client.words("XADD emptied 7-* n next").bytes(), b"7-8");
 }
 
-/// The fixture is a snapshot of a member, whose strings were written through several nodes.
+/// The fixture is a snapshot of the last member of a cluster, whose strings were written through several nodes.
 #[test]
 fn a_node_serves_the_strings_with_receipts_of_the_fixture() {
     let directory = Directory::new("string-receipts-fixture");
