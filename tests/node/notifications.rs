@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use annulus::commands::table::{self, flag};
 use support::directory::Directory;
@@ -39,7 +40,15 @@ impl Server {
         server
     }
 
-    /// The messages so far. A node's events keep their order, so a last write marks their end.
+    /// Completes the events of a case. In a cluster, those of a key may wait for a read, and come after the mark.
+    fn await_events(&mut self, events: &mut Vec<String>, count: usize) {
+        let began = Instant::now();
+        while events.len() < count && began.elapsed() < Duration::from_secs(5) {
+            events.extend(self.take_events());
+        }
+    }
+
+    /// The messages up to a last write, which marks their end.
     fn take_events(&mut self) -> Vec<String> {
         self.client.words("APPEND end 1");
         let mut events = Vec::new();
@@ -95,6 +104,8 @@ fn compare(client: Client, subscriber: Client, classes: &str) {
             let (mirror, case) = line.strip_prefix("redis: ").map_or((0, line), |case| (1, case));
             let mut both = [own.events_of(case, mode), mirrors[mirror].events_of(case, mode)];
             assert!(!both[1].is_empty() || !classes.contains('A'), "{case}");
+            let [ours, theirs] = &mut both;
+            own.await_events(ours, theirs.len());
             // Only the events of one key have an order.
             if classes.contains('n') && ["RENAME", "MOVE"].iter().any(|name| case.contains(name)) {
                 both.iter_mut().for_each(|events| events.sort_by_key(|event| event.contains(":new")));
