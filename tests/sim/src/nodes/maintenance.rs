@@ -1,7 +1,8 @@
 //! Runs in which an operator restarts, drains, adds and removes nodes while clients work, or one link breaks.
 //!
 //! No reply may be an error then, and only a node that stops may close a connection. Errors are excused only after a
-//! crash or a cut, which leave writes in doubt. In every case each command must take effect at most once.
+//! crash, a cut or a stall of the disks, which leave writes in doubt. So is the doubt of a SET or a delete that was on the link as it
+//! broke. In every case each command must take effect at most once.
 
 mod ledger;
 
@@ -30,6 +31,10 @@ const BUSY: Instant = 120 * MILLISECOND;
 /// A client's mean pause between two commands, while it is busy and otherwise.
 const BUSY_PAUSE: Instant = 2 * MILLISECOND;
 const IDLE_PAUSE: Instant = 80 * MILLISECOND;
+/// The time until a silent link is suspected, and a command's deadline.
+const LINK_DOUBTS: Instant = 1300 * MILLISECOND;
+/// Longer than a command's deadline.
+const STALL: Instant = 2 * SECOND;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
@@ -39,9 +44,11 @@ enum Step {
     BreakLink,
     Crash,
     CutProposers,
+    /// The writes in flight outlast their deadline, and then take effect.
+    StallDisks,
 }
 
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 11] = [
     Step::Restart,
     Step::Restart,
     Step::Restart,
@@ -51,6 +58,8 @@ const STEPS: [Step; 9] = [
     Step::BreakLink,
     Step::Crash,
     Step::CutProposers,
+    Step::StallDisks,
+    Step::StallDisks,
 ];
 
 #[derive(Default)]
@@ -68,6 +77,8 @@ pub(super) struct Maintenance {
     /// The node that may close its connections.
     stopping: Option<usize>,
     excuses_errors: bool,
+    /// A link has just broken, so a write without a receipt that was sent over it may end in doubt until then.
+    excuses_doubts_until: Instant,
 }
 
 impl Maintenance {
@@ -80,6 +91,7 @@ impl Maintenance {
             busy_until: 0,
             stopping: None,
             excuses_errors: false,
+            excuses_doubts_until: 0,
         }
     }
 }
@@ -99,7 +111,7 @@ impl World {
     pub(super) fn run_maintenance(&mut self) -> Result<(), Violation> {
         let mut random = Random::new(self.seed, Consumer::Faults, RANDOM_INDEX);
         let clients = CLIENTS_PER_NODE * self.shape.machines;
-        for command in Ledger::setup(clients) {
+        for command in Ledger::setup() {
             self.script(0, &command)?;
         }
         self.maintenance.clients.resize_with(clients, Client::default);
@@ -154,6 +166,7 @@ impl World {
                     self.network.links[nodes[1]][node].cut_until = until;
                 }
                 self.injected.add(Kind::Split, 1);
+                self.maintenance.excuses_doubts_until = self.now + LINK_DOUBTS;
                 self.run_until(until)?;
                 self.keep_clients_busy();
             }
@@ -168,11 +181,21 @@ impl World {
                 self.faults.aimed_cuts_until = self.now + SECOND / 2 + length;
                 self.run_until(self.faults.aimed_cuts_until)?;
             }
+            Step::StallDisks => {
+                self.maintenance.excuses_errors = true;
+                self.run_until(self.now + BUSY / 2)?;
+                for machine in &mut self.machines {
+                    machine.slow_disk = (self.now + 5 * MILLISECOND, STALL);
+                }
+                self.injected.add(Kind::SlowDisk, 1);
+                self.run_until(self.now + STALL)?;
+            }
         }
         self.run_until(self.now + BUSY)?;
-        if self.maintenance.excuses_errors {
+        if self.maintenance.excuses_errors || self.now < self.maintenance.excuses_doubts_until {
             self.wait_out_errors()?;
         }
+        self.maintenance.excuses_doubts_until = 0;
         self.note_lost_connections();
         self.maintenance.stopping = None;
         Ok(())
@@ -282,10 +305,12 @@ impl World {
             return;
         }
         self.tally.refused += 1;
-        if reply.starts_with("-INDOUBT") {
+        let is_in_doubt = reply.starts_with("-INDOUBT");
+        if is_in_doubt {
             self.maintenance.ledger.on_doubt(operation);
         }
-        if !self.maintenance.excuses_errors {
+        let was_on_link = is_in_doubt && !operation.has_receipt() && self.now < self.maintenance.excuses_doubts_until;
+        if !self.maintenance.excuses_errors && !was_on_link {
             self.probes.violation = Some(Violation::new(Promise::Maintenance, None, describe()));
         }
     }

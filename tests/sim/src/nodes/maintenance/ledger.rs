@@ -1,44 +1,89 @@
 //! The commands of a run with maintenance, and the accounts which show that each has taken effect at most once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::seeds::Random;
 
-/// Clients share the first counters. A script increments the last two together.
-const COUNTERS: usize = 4;
-const SCRIPTED: [usize; 2] = [2, 3];
+/// Clients share the first counter. A script increments the other two together.
+const COUNTERS: usize = 3;
 /// It has no spaces, which would end the argument.
 const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2]))";
 /// Each extension of a lease ends at least this much later than the one before.
 const LEASE_STEP_S: u64 = 1000;
+/// The year 2100. A second run of an extension to a fixed time answers 0.
+const LEASE_END_S: u64 = 4_102_444_800;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Operation {
     Set(u64),
-    Increment(usize),
+    Increment,
     Script,
     Push(u64),
     Pop,
     Append,
     Deliver,
-    /// Only this client writes its lease.
-    Extend {
-        client: usize,
-        seconds: u64,
-    },
+    /// A write of this client's lease, as that is before the write.
+    Own(usize, Lease, LeaseWrite),
+}
+
+/// A counter that only one client writes, so that it seldom has receipts, and each reply is known.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Lease {
+    /// A client takes a new key after a delete and after a doubt.
+    generation: u64,
+    value: u64,
+    extensions: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LeaseWrite {
+    Increment,
+    Extend,
+    Take,
+}
+
+impl Lease {
+    fn successor(self) -> Self {
+        Self { generation: self.generation + 1, ..Self::default() }
+    }
+
+    fn command(self, client: usize, write: LeaseWrite) -> String {
+        let key = format!("lease{client}.{}", self.generation);
+        let seconds = (self.extensions + 1) * LEASE_STEP_S;
+        match write {
+            LeaseWrite::Increment => format!("INCR {key}"),
+            LeaseWrite::Extend if self.extensions == 0 => format!("EXPIRE {key} {seconds} NX"),
+            LeaseWrite::Extend => format!("EXPIREAT {key} {} GT", LEASE_END_S + seconds),
+            LeaseWrite::Take => format!("GETDEL {key}"),
+        }
+    }
+
+    /// The lease after a write, and the last word of that write's reply.
+    fn after(self, write: LeaseWrite) -> (Self, String) {
+        match write {
+            LeaseWrite::Increment => (Self { value: self.value + 1, ..self }, format!(":{}", self.value + 1)),
+            LeaseWrite::Extend => (Self { extensions: self.extensions + 1, ..self }, ":1".to_owned()),
+            LeaseWrite::Take => (self.successor(), self.value.to_string()),
+        }
+    }
 }
 
 impl Operation {
+    /// Whether its write can leave a receipt in its key.
+    pub(super) fn has_receipt(self) -> bool {
+        !matches!(self, Self::Set(_) | Self::Own(_, _, LeaseWrite::Take))
+    }
+
     pub(super) fn command(self) -> String {
         match self {
-            Self::Set(number) => format!("SET plain{} {number}", number % 4),
-            Self::Increment(counter) => format!("INCR counter{counter}"),
-            Self::Script => format!("EVAL {SCRIPT} 2 counter{} counter{}", SCRIPTED[0], SCRIPTED[1]),
+            Self::Set(number) => format!("SET plain{} {number}", number % 32),
+            Self::Increment => "INCR counter0".to_owned(),
+            Self::Script => format!("EVAL {SCRIPT} 2 counter1 counter2"),
             Self::Push(job) => format!("RPUSH jobs {job}"),
             Self::Pop => "LPOP jobs".to_owned(),
             Self::Append => "XADD events * field value".to_owned(),
             Self::Deliver => "XREADGROUP GROUP workers worker COUNT 1 NOACK STREAMS events >".to_owned(),
-            Self::Extend { client, seconds } => format!("EXPIRE lease{client} {seconds} GT"),
+            Self::Own(client, lease, write) => lease.command(client, write),
         }
     }
 }
@@ -69,7 +114,8 @@ impl Tally {
 #[derive(Default)]
 pub(super) struct Ledger {
     drawn: u64,
-    counters: [Tally; SCRIPTED[0]],
+    leases: BTreeMap<usize, Lease>,
+    increments: Tally,
     scripts: Tally,
     pushed: BTreeSet<String>,
     maybe_pushed: BTreeSet<String>,
@@ -87,25 +133,25 @@ fn is_null(reply: &str) -> bool {
 }
 
 impl Ledger {
-    pub(super) fn setup(clients: usize) -> Vec<String> {
+    pub(super) fn setup() -> Vec<String> {
         let counters = (0..COUNTERS).map(|counter| format!("INCRBY counter{counter} 0"));
-        let leases = (0..clients).map(|client| format!("SET lease{client} 1 NX EX {LEASE_STEP_S}"));
-        counters.chain(leases).chain(["XGROUP CREATE events workers 0 MKSTREAM".to_owned()]).collect()
+        counters.chain(["XGROUP CREATE events workers 0 MKSTREAM".to_owned()]).collect()
     }
 
     pub(super) fn draw(&mut self, client: usize, random: &mut Random) -> Operation {
         self.drawn += 1;
-        match random.below(12) {
-            0 => Operation::Set(self.drawn),
-            1 | 2 => Operation::Increment(0),
-            // This counter usually has one writer, and so no receipts.
-            3..=5 if client == 0 || random.one_in(20) => Operation::Increment(1),
-            6 => Operation::Script,
-            7 => Operation::Push(self.drawn),
-            8 => Operation::Pop,
-            9 => Operation::Append,
-            10 => Operation::Deliver,
-            _ => Operation::Extend { client, seconds: (self.drawn + 1) * LEASE_STEP_S },
+        let lease = *self.leases.entry(client).or_default();
+        match random.below(20) {
+            0..4 => Operation::Set(self.drawn),
+            4 => Operation::Increment,
+            5 => Operation::Script,
+            6 => Operation::Push(self.drawn),
+            7 => Operation::Pop,
+            8 => Operation::Append,
+            9 => Operation::Deliver,
+            10..15 if lease.value > 0 => Operation::Own(client, lease, LeaseWrite::Extend),
+            15..17 if lease.value > 0 => Operation::Own(client, lease, LeaseWrite::Take),
+            _ => Operation::Own(client, lease, LeaseWrite::Increment),
         }
     }
 
@@ -113,7 +159,7 @@ impl Ledger {
         match operation {
             Operation::Set(_) => Ok(()),
             Operation::Pop | Operation::Deliver if is_null(reply) => Ok(()),
-            Operation::Increment(counter) => self.counters[counter].add(reply),
+            Operation::Increment => self.increments.add(reply),
             Operation::Script => self.scripts.add(reply),
             Operation::Push(job) => {
                 self.pushed.insert(job.to_string());
@@ -122,15 +168,19 @@ impl Ledger {
             Operation::Pop => self.popped.add(last_word(reply)),
             Operation::Append => self.appended.add(reply),
             Operation::Deliver => self.delivered.add(reply),
-            Operation::Extend { .. } if reply == ":1" => Ok(()),
-            Operation::Extend { .. } => Err("the command has run twice"),
+            Operation::Own(client, lease, write) => {
+                let (after, expected) = lease.after(write);
+                self.leases.insert(client, after);
+                if last_word(reply) == expected { Ok(()) } else { Err("a write has run twice, or is lost") }
+            }
         }
     }
 
     pub(super) fn on_doubt(&mut self, operation: Operation) {
         match operation {
-            Operation::Set(_) | Operation::Deliver | Operation::Extend { .. } => {}
-            Operation::Increment(counter) => self.counters[counter].in_doubt += 1,
+            Operation::Set(_) | Operation::Deliver => {}
+            Operation::Own(client, lease, _) => drop(self.leases.insert(client, lease.successor())),
+            Operation::Increment => self.increments.in_doubt += 1,
             Operation::Script => self.scripts.in_doubt += 1,
             Operation::Push(job) => drop(self.maybe_pushed.insert(job.to_string())),
             Operation::Pop => self.popped.in_doubt += 1,
@@ -145,9 +195,8 @@ impl Ledger {
 
     /// Takes the replies to [`Self::final_reads`].
     pub(super) fn check(&self, replies: &[String]) -> Result<(), String> {
-        let [shared, lone, first, second, events, jobs] = replies else { panic!("each read has a reply") };
-        self.counters[0].check("the shared counter", shared)?;
-        self.counters[1].check("the counter of one client", lone)?;
+        let [shared, first, second, events, jobs] = replies else { panic!("each read has a reply") };
+        self.increments.check("the shared counter", shared)?;
         self.scripts.check("the script's counter", first)?;
         if first != second {
             return Err(format!("the script's counters read as {first} and {second}"));

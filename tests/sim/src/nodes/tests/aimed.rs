@@ -205,6 +205,8 @@ fn siblings_after_doubt(add_siblings: impl Fn(&mut World, &str, &[usize])) -> Ve
             return None;
         }
         assert_eq!(world.script(replicas[1], &format!("SETNX {key} eggs")).unwrap(), ":0");
+        // The proposer gives up. Otherwise it would find no receipt, and run the APPEND again.
+        world.wait_for_replies().unwrap();
         world.end_doubt().unwrap();
         Some(siblings(&mut world, &key))
     });

@@ -77,6 +77,8 @@ fn errors_of(mut world: World, interval: Instant, commands: &[&str]) -> Outcome<
     if errors.is_empty() {
         assert_eq!(world.script(0, "INCRBY shared 0")?, format!(":{increments}"));
     }
+    // A receipt hides a doubt from the client, but growth must cause none.
+    errors.extend((0..world.count(Metric::WritesRechecked)).map(|_| "-INDOUBT, until a receipt settled it".to_owned()));
     Ok(errors)
 }
 

@@ -216,7 +216,7 @@ fn check_expiry_before_write<const NODES: usize>() {
         ("EVAL <calls> 0 INCR,k", "incrby k"),
     ];
     // After the longer pause a replica has announced the expiry already.
-    for pause in [12 * MILLISECOND, 400 * MILLISECOND] {
+    for pause in [13 * MILLISECOND, 400 * MILLISECOND] {
         for (client, (write, event)) in clients.into_iter().flat_map(|client| writes.map(|write| (client, write))) {
             world.say(client, "SET k 1 PX 10");
             world.run_for(pause);

@@ -214,12 +214,23 @@ fn a_read_with_the_clients_own_r_waits_beyond_the_cut_off() {
 }
 
 #[test]
-fn an_exact_write_waits_for_its_proposer_beyond_the_cut_off() {
+fn an_increment_through_a_suspect_is_settled_by_its_receipt() {
     let (mut world, [first, .., outsider], client) = accept_in_flight(CART, "INCR cart:k");
     world.network.links[first][outsider].cut_until = world.now + 400 * MILLISECOND;
     world.run_for(350 * MILLISECOND);
+    assert_eq!((world.replies(client), world.count(Metric::WritesRechecked)), (vec![":2".to_owned()], 1));
+    assert_eq!(timed(&mut world, outsider, "INCR cart:k").0, ":3");
+}
+
+#[test]
+fn an_exact_write_without_a_receipt_waits_for_its_proposer_beyond_the_cut_off() {
+    let (mut world, [first, .., outsider]) = five_nodes(CART);
+    timed(&mut world, outsider, "INCR cart:k");
+    let client = delay_accept(&mut world, outsider, "GETDEL cart:k");
+    world.network.links[first][outsider].cut_until = world.now + 400 * MILLISECOND;
+    world.run_for(350 * MILLISECOND);
     assert_eq!(world.replies(client).pop(), None);
-    assert_eq!(world.receive(client, 1), [":2"]);
+    assert_eq!(world.receive(client, 1), ["$1 1"]);
 }
 
 #[test]
