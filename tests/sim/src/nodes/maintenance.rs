@@ -9,6 +9,7 @@ mod ledger;
 use std::ops::Range;
 
 use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::placement::route::Routes;
 
 use super::clients::Purpose;
 use super::machine::{client_address, node_id};
@@ -156,7 +157,7 @@ impl World {
                 self.keep_clients_busy();
                 self.send_admin(node, "DYN.ADMIN DRAIN CANCEL", Kind::Stop);
             }
-            Step::ChangeMembers => self.join_or_leave(&nodes),
+            Step::ChangeMembers => self.join_or_leave(&nodes)?,
             Step::BreakLink => {
                 let until = self.now + 3 * length;
                 if random.one_in(2) {
@@ -201,13 +202,23 @@ impl World {
         Ok(())
     }
 
-    fn join_or_leave(&mut self, active: &[usize]) {
+    /// Returns when the change has begun to move data, so that the next step waits for its end.
+    fn join_or_leave(&mut self, active: &[usize]) -> Result<(), Violation> {
         let spare = self.shape.machines - 1;
+        let ring = |world: &Self| world.machines[active[0]].serving().map(|node| node.view.get().routes.fingerprint());
+        let before = ring(self);
         if self.role_of(spare) == Some(Role::Joining) {
             self.send_admin(active[0], &format!("DYN.ADMIN JOIN {}", client_address(spare)), Kind::Join);
         } else if active.len() > COPIES {
             self.send_admin(active[0], &format!("DYN.ADMIN LEAVE {}", client_address(active[1])), Kind::Leave);
+        } else {
+            return Ok(());
         }
+        self.wait(Promise::Convergence, |world| {
+            (ring(world) == before).then(|| "the ring does not change".to_owned())
+        })?;
+        self.keep_clients_busy();
+        Ok(())
     }
 
     /// A node's role, as it sees that itself.
