@@ -323,6 +323,8 @@ impl Tree {
         for &order in Order::all_of(of_type) {
             tree.nodes.insert(order.top(), Node::empty(order.leaf_type(of_type), 0));
             tree.fill(order, collection);
+            // No state precedes the first commit, and the undo log has a copy of the whole collection.
+            tree.undo = UndoLog::default();
         }
         if tree.expiries.is_some() {
             tree.fill_index(collection);

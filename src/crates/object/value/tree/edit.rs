@@ -155,7 +155,25 @@ impl Tree {
         if order == Order::Label {
             elements.sort_by_cached_key(|element| order.key(*element));
         }
-        self.splice_at(order, &[(order.top(), 0)], 0, elements.iter().copied(), Fill::FromFront);
+        self.splice_leaf(order, order.top(), 0..0, elements.iter().copied());
+        // The split needs several copies of the collection, and this list is larger than one.
+        drop(elements);
+        self.fit_top(order, Fill::FromFront);
+    }
+
+    /// Replaces elements of a leaf, which may then be too large or empty. Returns by how many it has grown.
+    #[inline]
+    fn splice_leaf<'e>(
+        &mut self,
+        order: Order,
+        leaf: u64,
+        positions: Range<usize>,
+        new: impl Iterator<Item = Element<'e>> + Clone,
+    ) -> isize {
+        let grown = self.loaded(leaf).growth(positions.clone(), new.clone().count());
+        self.lengths[order.top() as usize] = self.lengths[order.top() as usize].strict_add_signed(grown);
+        self.splice(leaf, positions, new);
+        grown
     }
 
     /// Replaces `removed` entries at the end of a path. Then it splits or frees that node and those above it as needed.
@@ -168,9 +186,7 @@ impl Tree {
         fill: Fill,
     ) {
         let (&(mut child, position), above) = path.split_last().expect("a path begins at a top node");
-        let grown = self.loaded(child).growth(position..position + removed, new.clone().count());
-        self.lengths[order.top() as usize] = self.lengths[order.top() as usize].strict_add_signed(grown);
-        self.splice(child, position..position + removed, new);
+        let grown = self.splice_leaf(order, child, position..position + removed, new);
         let mut levels = above.iter().rev();
         while let Some(&(parent, position)) = levels.next() {
             let node = self.loaded(child);
@@ -243,11 +259,12 @@ impl Tree {
             let top = self.top(order);
             let length = top.view().len();
             if top.packed.len() > self.sizes.top && length > if top.height == 0 { 0 } else { FAN_OUT_MIN } {
-                let top = top.clone();
-                let page = self.create(top.height, top.view(), 0..length);
+                let (version, height) = (top.version, top.height);
+                // The copy ends before the split, which makes another.
+                let page = self.create(height, top.clone().view(), 0..length);
                 let pointers = self.split(order, page, &[], fill);
                 let packed = pack(CollectionType::List, pointers.iter().map(|pointer| Element::bare(pointer)));
-                self.replace_top(order, Node::new(top.version, top.height + 1, packed));
+                self.replace_top(order, Node::new(version, height + 1, packed));
             } else if top.height > 0 && length == 0 {
                 self.replace_top(order, Node::empty(order.leaf_type(self.of_type), 0));
             } else if let Some(only) = (top.height > 0 && length == 1).then(|| top.pointer(0).id)
