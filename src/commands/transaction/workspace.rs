@@ -28,6 +28,8 @@ use crate::node::shared::tracking::ClientRef;
 
 /// A pass that has found its missing pages in redo logs is repeated this often before other work gets its turn.
 const PASSES_AT_ONCE: usize = 32;
+/// The write of a root takes about ten copies of it, so from this length on it needs the memory of the pages that were read.
+const LONG_ROOTS_BYTES: usize = 8 << 20;
 /// A batch whose scripts have run for longer commits, and so releases its locks.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -269,7 +271,7 @@ impl Workspace {
                 self.discard_speculation();
                 let needs = halt.and_then(|halt| self.needs_of(halt));
                 if needs.is_none() && !has_script_slice(&scope) {
-                    self.table.keys.iter_mut().for_each(LayeredKey::prepare_commit);
+                    self.prepare_commit();
                 }
                 return needs;
             }
@@ -281,6 +283,21 @@ impl Workspace {
             }
         }
         Some(Needs { trees: self.table.names(|key| key.lacks_pages), ..Needs::default() })
+    }
+
+    /// Commits the edited trees. If that leaves long roots to write, the trees that were only read give their pages up.
+    fn prepare_commit(&mut self) {
+        self.table.keys.iter_mut().for_each(LayeredKey::prepare_commit);
+        let written = self.table.keys.iter().filter(|key| key.usage() == KeyUse::Written);
+        let root_bytes: usize = written.filter_map(|key| Some(key.locked.source.tree.as_ref()?.tree.log_bytes())).sum();
+        if root_bytes < LONG_ROOTS_BYTES {
+            return;
+        }
+        for key in self.table.keys.iter_mut().filter(|key| key.usage() == KeyUse::Read) {
+            if let Some(open) = &mut key.locked.source.tree {
+                open.tree.unload_pages(usize::MAX);
+            }
+        }
     }
 
     /// Runs transactions until the batch is full, or one halts.
