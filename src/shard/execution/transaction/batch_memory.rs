@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::commands::transaction::Allowance;
 use crate::node::shared::memory_budget::{MemoryBudget, Reservation};
 use crate::shard::core::Core;
+use crate::shard::core::reservations::REPLY_COPIES;
 
 /// The copies of a locked key's record on a standalone node and in a cluster, and those of its pages.
 const LOCAL_COPIES: usize = 2;
@@ -14,8 +15,8 @@ const REPLICATED_COPIES: usize = 4;
 const PAGE_COPIES: usize = 2;
 /// Keys with small values need no reservation below this sum.
 const UNRESERVED_KEY_BYTES: usize = 4 << 20;
-/// Smaller changes need none either.
-const UNRESERVED_CHANGE_BYTES: usize = 256 << 10;
+/// The copies of smaller replies and changes need none either.
+const UNRESERVED_COPY_BYTES: usize = 256 << 10;
 
 pub(super) fn allowance(core: &Core) -> Allowance {
     Allowance::of(core.node.memory_budget.command_bytes_max())
@@ -109,8 +110,8 @@ impl BatchMemory {
     /// Returns whether the batch may commit with these replies and changes.
     pub(super) fn try_add_results(&self, reply_bytes: usize, change_bytes: usize) -> bool {
         let mut bytes = reply_bytes + Allowance::required_for_changes(change_bytes);
-        if change_bytes >= UNRESERVED_CHANGE_BYTES {
-            let wanted_bytes = reply_bytes + Allowance::memory_of_changes(change_bytes);
+        if reply_bytes.max(change_bytes) >= UNRESERVED_COPY_BYTES {
+            let wanted_bytes = REPLY_COPIES * reply_bytes + Allowance::memory_of_changes(change_bytes);
             bytes = bytes.max(wanted_bytes.min(self.room_for(Part::Results)));
         }
         bytes < self.0.large_bytes || self.try_add(Part::Results, bytes)
