@@ -77,6 +77,11 @@ impl KeyTable {
         self.pagination = self.pagination.or(self.keys[index].pagination());
     }
 
+    /// The page sizes, once a key is locked.
+    pub(super) fn paging(&self) -> Option<Paging> {
+        self.pagination.map(|pagination| pagination.paging)
+    }
+
     pub(super) fn guess(&mut self, index: usize, root_bytes_max: usize) {
         let pagination =
             self.pagination.unwrap_or(Pagination { paging: GUESSED_PAGING, root_bytes_max, merges: false });

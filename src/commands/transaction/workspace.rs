@@ -28,8 +28,6 @@ use crate::node::shared::tracking::ClientRef;
 
 /// A pass that has found its missing pages in redo logs is repeated this often before other work gets its turn.
 const PASSES_AT_ONCE: usize = 32;
-/// The write of a root takes about ten copies of it, so from this length on it needs the memory of the pages that were read.
-const LONG_ROOTS_BYTES: usize = 8 << 20;
 /// A batch whose scripts have run for longer commits, and so releases its locks.
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -285,12 +283,13 @@ impl Workspace {
         Some(Needs { trees: self.table.names(|key| key.lacks_pages), ..Needs::default() })
     }
 
-    /// Commits the edited trees. If that leaves long roots to write, the trees that were only read give their pages up.
+    /// Commits the edited trees. If that leaves long roots to write, the trees that were only read give their pages up, because
+    /// the write of a root takes about eight copies of it.
     fn prepare_commit(&mut self) {
         self.table.keys.iter_mut().for_each(LayeredKey::prepare_commit);
         let written = self.table.keys.iter().filter(|key| key.usage() == KeyUse::Written);
         let root_bytes: usize = written.filter_map(|key| Some(key.locked.source.tree.as_ref()?.tree.log_bytes())).sum();
-        if root_bytes < LONG_ROOTS_BYTES {
+        if self.table.paging().is_none_or(|paging| root_bytes <= paging.log_bytes_max()) {
             return;
         }
         for key in self.table.keys.iter_mut().filter(|key| key.usage() == KeyUse::Read) {
