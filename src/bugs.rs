@@ -36,6 +36,11 @@ pub(crate) const EXPIRY_KEEPS_RECEIPTS: Bug = Bug::new("expiry-keeps-receipts");
 /// A write without a receipt runs again after a doubt, although the key has changed, so an INCR counts twice.
 pub(crate) const CHANGED_KEY_DENIES_WRITE: Bug = Bug::new("changed-key-denies-write");
 
+/// The settlement of a forwarded SET spares the write that the silent replica has made, so that returns after a delete.
+pub(crate) const SETTLEMENT_SPARES_FORWARD: Bug = Bug::new("settlement-spares-forward");
+/// A forwarded SET runs again after a doubt, although the key may have had its value and has another one now.
+pub(crate) const SEEN_FORWARD_REPEATED: Bug = Bug::new("seen-forward-repeated");
+
 /// A node stops without a drain, so the commands that other nodes have forwarded to it end in doubt.
 pub(crate) const STOP_SKIPS_DRAIN: Bug = Bug::new("stop-skips-drain");
 
@@ -164,6 +169,8 @@ const ALL: &[Bug] = &[
     EXPIRY_KEEPS_RECEIPTS,
     CHANGED_KEY_DENIES_WRITE,
     STOP_SKIPS_DRAIN,
+    SETTLEMENT_SPARES_FORWARD,
+    SEEN_FORWARD_REPEATED,
 ];
 
 /// The bugs of this crate, and of the crates below it.

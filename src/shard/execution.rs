@@ -26,6 +26,7 @@ mod executor;
 mod field_timers;
 mod flushall;
 mod folds;
+mod forwarded_set;
 mod growth;
 mod held_listings;
 mod inspection;

@@ -36,6 +36,9 @@ pub(crate) const SET_BESIDE_PARTIAL_IS_PURGED: Bug = Bug::new("set-beside-partia
 /// A SET that expires replaces only the Paxos writes that it has seen, so one in doubt shows the old value after it.
 pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
 
+/// A replica gives a forwarded SET a dot outside its range, so the SET survives its settlement and returns after a delete.
+pub(crate) const SET_LEAVES_DOT_RANGE: Bug = Bug::new("set-leaves-dot-range");
+
 /// A replica acknowledges a batch when its first write is stored.
 pub(crate) const BATCH_ACKED_AT_FIRST_WRITE: Bug = Bug::new("batch-acked-at-first-write");
 /// The acknowledgement of a batch reports no refusal and no conflict.
@@ -136,4 +139,5 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     RETRIED_READ_KEEPS_ID,
     PARTIAL_REPLICA_SAYS_YES,
     UNSYNCED_BASE_COUNTS,
+    SET_LEAVES_DOT_RANGE,
 ];

@@ -33,4 +33,5 @@ pub mod transaction;
 pub use bugs::DELIBERATE_BUGS;
 #[doc(hidden)]
 pub use compat::*;
+pub use coordinator::forward::dot_range::SetInDoubt;
 pub use coordinator::read_resolver::merge_replicas;

@@ -616,7 +616,7 @@ fn command_of<'a>(put: &Put<'a>, options: RequestOptions) -> PutCommand<'a> {
     let origin = Origin::Client(put.client);
     let quorum = put.quorum;
     let deadline_us = put.deadline_us;
-    PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden }
+    PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden, dot_range: None }
 }
 
 fn are_answered_once(effects: &[Effect]) -> bool {

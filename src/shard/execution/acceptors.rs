@@ -6,6 +6,7 @@ use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::paxos::acceptor::{are_enough, promises_needed};
 use annulus_cluster::placement::route::Routes;
+use annulus_object::keyspace::Conflicts;
 
 use super::protocol_requests::read_quorum;
 use super::request::Target;
@@ -46,6 +47,12 @@ pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let quorum = read_quorum(core, target);
     view.routes.supports(Feature::Paxos) && core.suspects.can_prepare(&*view.routes, view.own, &target.key, quorum)
         || awaits_replica_states(view, target.key.partition)
+}
+
+/// Whether a round that settles a doubt is worth trying. A key that merges is served without a majority, so its next commands
+/// must not wait for one.
+pub(super) fn expects_majority(core: &Core, target: Target<'_>) -> bool {
+    has_majority(core, target) || target.policy.conflicts != Conflicts::Merge && hears_quorum(core, target)
 }
 
 /// Whether a majority is reachable, but too few nodes for the command's W. A write outside Paxos would wait for the

@@ -483,17 +483,10 @@ impl<'a, D: Disk> Batch<'a, D> {
                 if !conflict.is_lost(&object, if exists { self.birth } else { None }) {
                     return Ok(());
                 }
-                self.birth = None;
-                // The write was admitted before, and its client will get that reply. Its scripts have ended in time.
-                let fullness = self.fullness.take();
-                let slice = core.scripts.slice.take();
-                let may_detach = std::mem::take(&mut self.may_detach);
-                let command = task.command().expect("a client has written");
-                let result = command.with(|request| self.run(core, request, &mut Vec::new()));
-                self.fullness = fullness;
-                core.scripts.slice = slice;
-                self.may_detach = may_detach;
-                result
+                self.repeat_blind_write(core, task)
+            }
+            TaskKind::Settle(set) if set.is_unseen(&self.source.object.expect("only a cluster forwards")) => {
+                self.repeat_blind_write(core, task)
             }
             TaskKind::Checkpoint => {
                 self.source.load_log_to_drain()?;
@@ -516,11 +509,29 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
                 Ok(())
             }
-            TaskKind::Purge | TaskKind::Fold(_) | TaskKind::Fence(..) | TaskKind::Cleanup(_) | TaskKind::Rewrite => {
-                Ok(())
-            }
+            TaskKind::Settle(_)
+            | TaskKind::Purge
+            | TaskKind::Fold(_)
+            | TaskKind::Fence(..)
+            | TaskKind::Cleanup(_)
+            | TaskKind::Rewrite => Ok(()),
             TaskKind::Lock(_) => unreachable!("the coordinator runs the commands"),
         }
+    }
+
+    /// Makes the change of a blind write again. It was admitted before, and its client will get that reply. Its scripts have
+    /// ended in time.
+    fn repeat_blind_write(&mut self, core: &mut Core, task: &Task) -> Result<(), Halt> {
+        self.birth = None;
+        let fullness = self.fullness.take();
+        let slice = core.scripts.slice.take();
+        let may_detach = std::mem::take(&mut self.may_detach);
+        let command = task.command().expect("a client has written");
+        let result = command.with(|request| self.run(core, request, &mut Vec::new()));
+        self.fullness = fullness;
+        core.scripts.slice = slice;
+        self.may_detach = may_detach;
+        result
     }
 
     /// Runs a client's command, and keeps its reply.

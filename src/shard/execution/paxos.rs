@@ -47,7 +47,6 @@ pub(super) use self::preparation::Preparation;
 use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Base, Batch, Missing};
-use super::conflict::Conflict;
 use super::deferred::has_versions;
 use super::doubt::{Sent, Settlement};
 use super::engine_key::EngineKey;
@@ -435,6 +434,15 @@ impl<D: Disk> Execution<D> {
                 return self.give_up_in_doubt(core, answers, &round);
             }
         }
+        if let TaskKind::Settle(set) = round.tasks[0].kind
+            && !round.settlement.has_applied()
+        {
+            let removed_to = core.cluster.view.dead.max(self.engine().eviction_horizon(partition));
+            if set.outcome(core, &object, removed_to) == value::Outcome::Unknown {
+                self.release(core, &round);
+                return self.give_up_in_doubt(core, answers, &round);
+            }
+        }
         if round.mode == CommitMode::Paxos {
             announce_met_expiry(core, round.target().key.bytes, &object);
         }
@@ -553,7 +561,7 @@ impl<D: Disk> Execution<D> {
             core.notifier.commit(None, std::mem::take(&mut task.events));
             let Some((written, command)) = written.zip(task.command()) else { continue };
             self.own_writes.note_with_cart(core, &self.cart_cache, command.target(), written);
-            if matches!(task.kind, TaskKind::Run(_)) && command.carries_context() {
+            if matches!(task.kind, TaskKind::Run(_) | TaskKind::Settle(_)) && command.carries_context() {
                 task.reply = written.with_attribute(round.hash, &task.reply);
             }
         }
@@ -585,9 +593,9 @@ impl<D: Disk> Execution<D> {
 }
 
 impl TaskQueues {
-    /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
-    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, events: Events, conflict: Conflict) {
-        self.push(Task { reply, events, ..Task::new(Origin::Client(command), TaskKind::Resolve(conflict)) });
+    /// Holds back the reply of a blind write until a round has resolved its conflict, or has settled its doubt.
+    pub(super) fn complete_blind_write(&mut self, command: Parked, reply: ReplyBytes, events: Events, kind: TaskKind) {
+        self.push(Task { reply, events, ..Task::new(Origin::Client(command), kind) });
     }
 
     /// Queues a round for which no client waits.

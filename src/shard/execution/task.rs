@@ -7,6 +7,7 @@ use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::TreeId;
 
 use super::conflict::Conflict;
+use super::forwarded_set::ForwardedSet;
 use super::long_command::LongCommand;
 use super::owned_key::OwnedKey;
 use super::paxos::Preparation;
@@ -20,13 +21,15 @@ use crate::limits;
 use crate::node::shared::event_queue::Events;
 use crate::shard::jobs::Sender;
 
-/// What a task does. Only the first two have a client.
+/// What a task does. Only the first three have a client.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TaskKind {
     /// Run a client's command.
     Run(Access),
     /// Replace the siblings of a blind write, which has its reply already.
     Resolve(Conflict),
+    /// Settle the doubt of a forwarded SET, which has its reply already.
+    Settle(ForwardedSet),
     /// Delete hidden values: those that a FLUSHALL has removed, or a SET has replaced.
     Purge,
     /// Fold the deferred writes, or age the metadata of a merging collection by this GC horizon.
@@ -92,7 +95,8 @@ impl Task {
     pub(super) fn new(origin: Origin, kind: TaskKind) -> Self {
         let needs_own_round = matches!(
             kind,
-            TaskKind::Fold(_)
+            TaskKind::Settle(_)
+                | TaskKind::Fold(_)
                 | TaskKind::Checkpoint
                 | TaskKind::ExpireFields
                 | TaskKind::Fence(..)

@@ -77,6 +77,8 @@ pub enum Feature {
     ExpiryIds,
     /// A string may carry receipts.
     StringReceipts,
+    /// A forwarded SET names the dots that it may get, so that its sender can settle a doubt (rule S29).
+    DotRanges,
 }
 
 impl Feature {
@@ -113,7 +115,8 @@ impl Feature {
             | Self::ConditionalAccepts
             | Self::Cuts
             | Self::ExpiryIds
-            | Self::StringReceipts => 11,
+            | Self::StringReceipts
+            | Self::DotRanges => 11,
         }
     }
 }

@@ -20,6 +20,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use annulus_object::Actor;
 use annulus_object::keyspace::Keyspaces;
 use smallvec::SmallVec;
 
@@ -63,6 +64,8 @@ pub struct RouteTable {
     is_own_complete: Vec<bool>,
     /// The reachable nodes, ascending, whether or not they are replicas.
     up: Vec<NodeId>,
+    /// The actors that the members have last announced, ascending.
+    actors: Vec<Actor>,
     /// See [`number_zones`].
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
@@ -135,6 +138,7 @@ impl RouteTable {
             rows: Vec::with_capacity(partitions),
             is_own_complete: Vec::new(),
             up: up.iter().copied().filter(|node| *node != own).collect(),
+            actors: Vec::new(),
             zones: Vec::new(),
             demoted: Vec::new(),
             keyspaces: Arc::default(),
@@ -436,6 +440,10 @@ impl Routes for RouteTable {
         Some(annulus_object::core_among(partition, partitions, self.cores[at].1))
     }
 
+    fn actor_of(&self, node: NodeId) -> Option<Actor> {
+        self.actors.binary_search_by_key(&node.raw(), |actor| actor.node()).ok().map(|at| self.actors[at])
+    }
+
     fn members(&self) -> &[NodeId] {
         &self.members
     }
@@ -479,6 +487,7 @@ pub struct Routing {
     own: NodeId,
     ring: Ring,
     up: BTreeSet<NodeId>,
+    actors: Vec<Actor>,
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
     withdrawn: Vec<NodeId>,
@@ -505,6 +514,7 @@ impl Routing {
             own,
             ring,
             up: BTreeSet::new(),
+            actors: Vec::new(),
             zones: Vec::new(),
             demoted: Vec::new(),
             keyspaces: Arc::default(),
@@ -574,10 +584,15 @@ impl Routing {
         Self { is_cache, keyspaces, is_stale: self.is_stale || is_cache, ..self }
     }
 
-    /// Sets the members' zones, the keyspaces, and the demoted members.
+    /// Sets the members' actors and zones, the keyspaces, and the demoted members.
     pub fn set_members(&mut self, map: &Membership, demoted: &[NodeId]) {
         let zones = number_zones(map);
-        self.is_stale |= self.zones != zones || self.demoted != demoted;
+        let actors: Vec<Actor> = map
+            .iter()
+            .filter_map(|(node, entry)| Some(Actor::new(node.raw(), entry.announced()?.incarnation)))
+            .collect();
+        self.is_stale |= self.actors != actors || self.zones != zones || self.demoted != demoted;
+        self.actors = actors;
         self.zones = zones;
         self.demoted = demoted.to_vec();
         if self.settings != map.stamp(NodeId::SETTINGS) {
@@ -611,7 +626,12 @@ impl Routing {
                 .with_withdrawn(&self.withdrawn)
                 .with_demoted(&self.demoted)
                 .with_keyspaces(Arc::clone(&self.keyspaces));
-            let table = RouteTable { zones: self.zones.clone(), event_classes: self.event_classes, ..table };
+            let table = RouteTable {
+                actors: self.actors.clone(),
+                zones: self.zones.clone(),
+                event_classes: self.event_classes,
+                ..table
+            };
             self.table = Arc::new(table);
             self.holdings = Some(holdings.clone());
         }

@@ -7,7 +7,10 @@
 //! that is executed again later would overwrite newer writes. The client gets an in-doubt error (rule S8). A write goes
 //! to the next replica only if the first replies that it has not executed it and never will.
 //!
-//! So a write is held back while its replica owes the reply to a ping, and a nearby replica is pinged first unless it has
+//! A SET names the range of dots that the replica may give it (`dot_range`). With that range, the driver can settle its
+//! doubt in a Paxos round. The error waits until the range has passed.
+//!
+//! A write is held back while its replica owes the reply to a ping, and a nearby replica is pinged first unless it has
 //! just replied. A replica that falls silent then leaves only the writes of a few milliseconds in doubt.
 //!
 //! A client may mark a write with a context as repeatable. Such a write replaces only what the client has seen,
@@ -22,6 +25,7 @@
 use annulus_object::{Dot, Write};
 use smallvec::SmallVec;
 
+use self::dot_range::{DotRange, SetInDoubt};
 use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::carrying_us;
@@ -38,6 +42,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::{Responsiveness, Timing};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 
+pub(crate) mod dot_range;
 pub(crate) mod once;
 
 /// A replica that has replied within this time gets a write without a ping.
@@ -86,6 +91,8 @@ pub(crate) struct Forward {
     held_for: Option<NodeId>,
     /// The time that a read had left when the current replica queued it. Its deadline stands still meanwhile.
     queued_with_us: Option<u64>,
+    /// The dots that the current replica may give the write, and the time at which they have passed on every node's clock.
+    dot_range: Option<(DotRange, u64)>,
     has_retried: bool,
     repetition: Repetition,
     /// A replica was abandoned only because it timed out, so it may still reply.
@@ -132,6 +139,7 @@ impl Forward {
             context.encode(&mut self.context);
         }
         self.current = None;
+        self.dot_range = None;
         self.has_retried = false;
         self.repetition = Repetition::Forbidden;
         self.may_be_answered = false;
@@ -152,7 +160,8 @@ impl Forward {
     pub(crate) fn put_command(&self) -> PutCommand<'_> {
         assert!(self.is_put, "a read is not carried out as a write");
         let Self { origin, quorum, options, deadline_us, .. } = *self;
-        PutCommand { origin, write: self.saved.borrowed(), quorum, options, deadline_us, repetition: self.repetition }
+        let write = self.saved.borrowed();
+        PutCommand { origin, write, quorum, options, deadline_us, repetition: self.repetition, dot_range: None }
     }
 
     /// The command, to be coordinated here.
@@ -187,6 +196,7 @@ impl Forward {
     /// Sends the command to the next responsive replica.
     pub(crate) fn send_on(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         self.held_for = None;
+        self.dot_range = None;
         if let Some(left_us) = self.queued_with_us.take() {
             self.deadline_us = context.now.steady_us + left_us;
         }
@@ -204,6 +214,10 @@ impl Forward {
         let timeout_us = context.forward_timeout_us(owner, if self.is_put { Timing::Write } else { Timing::Read });
         if self.is_put && self.may_be_repeated() && self.has_time_left(context) {
             self.ends_us = self.deadline_us.min(context.now.steady_us + share_us.max(2 * timeout_us));
+        }
+        // A write that misses its range is sent again, so it must not have a successor in flight (rule S9).
+        if self.is_put && context.common.retry_budget.is_order_kept {
+            self.dot_range = DotRange::choose(context, &self.saved.borrowed(), owner);
         }
         context.wait_for(owner, id.request(), None);
         self.send(context, id, owner, number);
@@ -340,7 +354,7 @@ impl Forward {
                 number: *number,
                 hash,
                 key,
-                write: write.wanted,
+                write: self.dot_range.map_or(write.wanted, |(range, _)| range.attach(write.wanted)),
                 context: if has_context { Some(&self.context) } else { None },
                 own_last: if mutated(Mutation::ForwardLosesOwnLast) { None } else { write.own },
                 own_is_alone: write.own_is_alone,
@@ -414,7 +428,13 @@ impl Forward {
             ForwardOutcome::Failed(Failure::InDoubt) if self.may_be_repeated() && self.has_time_left(context) => {
                 return self.on_unreachable(context, id, number);
             }
+            ForwardOutcome::Failed(Failure::InDoubt) => return self.end_in_doubt(context),
             ForwardOutcome::Failed(failure) => self.fail(context, failure),
+            // The write might miss another range too.
+            ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if self.dot_range.is_some() => {
+                self.dot_range = None;
+                return Next::Again;
+            }
             // The reply carried the replica's clock, so the retry's deadline will be valid there.
             ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if !self.has_retried => {
                 self.has_retried = true;
@@ -471,8 +491,7 @@ impl Forward {
             return self.send_on(context, id, number);
         }
         if !self.may_be_repeated() {
-            self.fail(context, Failure::InDoubt);
-            return Next::Done;
+            return self.end_in_doubt(context);
         }
         if self.is_put {
             assert!(
@@ -486,6 +505,22 @@ impl Forward {
         self.send_on(context, id, number)
     }
 
+    /// Reports that the replica may have executed the write. A write with a range of dots first waits until that has passed, even
+    /// beyond its deadline: its settlement replaces the replica's writes in the range, and must spare those that begin after its reply.
+    fn end_in_doubt(&mut self, context: &mut EventContext<'_>) -> Next {
+        if let (Some((range, ends_us)), Origin::Client(client)) = (self.dot_range, self.origin) {
+            if context.now.steady_us < ends_us {
+                self.late_us = ends_us;
+                self.ends_us = ends_us;
+                self.wake_us = ends_us;
+                return Next::Wait;
+            }
+            context.effects.push_set_in_doubt(client, SetInDoubt::new(range, &self.saved.borrowed().wanted));
+        }
+        self.fail(context, Failure::InDoubt);
+        Next::Done
+    }
+
     fn fail(&self, context: &mut EventContext<'_>, failure: Failure) {
         context.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
     }
@@ -493,8 +528,10 @@ impl Forward {
     /// Handles the forward's timer.
     pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if context.now.steady_us >= self.deadline_us {
-            let of_write = if self.is_held() { Failure::NoReplicas } else { Failure::InDoubt };
-            self.fail(context, if self.is_put { of_write } else { Failure::ReadTimeout });
+            if self.is_put && !self.is_held() {
+                return self.end_in_doubt(context);
+            }
+            self.fail(context, if self.is_put { Failure::NoReplicas } else { Failure::ReadTimeout });
             return Next::Done;
         }
         if self.is_held() {

@@ -29,12 +29,13 @@ use crate::base::slab::Handle;
 use crate::bugs;
 use crate::coordinator::compose::{Composed, Gathered, Obstacle, SavedWrite, WriteRef, compose, shrink};
 use crate::coordinator::copies::{Copies, OWN_COPY, Progress, Urgency, WriteKind};
+use crate::coordinator::forward::dot_range::DotRange;
 use crate::coordinator::written_objects::return_object;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Key, Quorum, StoreFailure};
 use crate::data_plane::event_context::{EventContext, Origin};
-use crate::data_plane::message::{Message, Refusal, WriteOutcome};
+use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut, Refusal, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{Grant, majority_of, quorum_size};
@@ -77,6 +78,8 @@ pub(crate) struct PutCommand<'a> {
     pub(crate) options: RequestOptions,
     pub(crate) deadline_us: u64,
     pub(crate) repetition: Repetition,
+    /// The dots that a forwarded write may get.
+    pub(crate) dot_range: Option<DotRange>,
 }
 
 /// Whether more than one replica may execute a write.
@@ -129,6 +132,7 @@ pub(crate) struct Put {
     beside: Option<Dot>,
     is_answered: bool,
     repetition: Repetition,
+    dot_range: Option<DotRange>,
     /// Why the write waits. This also selects the error on a timeout.
     lacks: Lack,
     /// The next retry delay.
@@ -169,6 +173,7 @@ impl Put {
         self.stamped = None;
         self.is_answered = false;
         self.repetition = command.repetition;
+        self.dot_range = command.dot_range;
         self.retry_us = NODES_RETRY_US;
         self.grant = None;
         self.is_blind = command.write.context.is_none();
@@ -338,6 +343,7 @@ impl Put {
             self.deadline_us,
             &mut self.copies.object,
         ) {
+            Ok(stamped) if self.misses_range(stamped.dot) => self.return_to_sender(context),
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
@@ -376,6 +382,20 @@ impl Put {
                 }
             }
         }
+    }
+
+    #[inline]
+    fn misses_range(&self, dot: Dot) -> bool {
+        self.dot_range.is_some_and(|range| !range.contains(dot) && !bugs::SET_LEAVES_DOT_RANGE.is_on())
+    }
+
+    /// Ends a forwarded write whose sender could not replace it after a doubt (rule S29). The sender asks again, without a range.
+    #[cold]
+    fn return_to_sender(&mut self, context: &mut EventContext<'_>) {
+        self.is_answered = true;
+        self.phase = Phase::Done;
+        context.common.counters.forwards_dropped += 1;
+        context.answer_forward(self.origin, self.partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired));
     }
 
     /// Whether the write's quorum is up, and its promises hold. If not, the write waits or is refused.

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use annulus_object::{Dot, Fullness, ObjectView};
 
+use crate::SetInDoubt;
 use crate::base::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, StoreToken};
 use crate::rebalance::replica_states::Finding;
 
@@ -232,6 +233,7 @@ pub struct Effects {
     list: Vec<Effect>,
     bytes: Vec<u8>,
     written: Vec<(u128, Span)>,
+    sets_in_doubt: Vec<(ClientToken, SetInDoubt)>,
 }
 
 impl Effects {
@@ -254,6 +256,7 @@ impl Effects {
         self.list.clear();
         self.bytes.clear();
         self.written.clear();
+        self.sets_in_doubt.clear();
     }
 
     /// The objects that this node's clients have written to keys with `conflicts merge`, with the hashes of the keys. Each
@@ -266,6 +269,16 @@ impl Effects {
     pub(crate) fn push_written(&mut self, hash: u128, object: &[u8]) {
         let object = self.write(|out| out.extend_from_slice(object));
         self.written.push((hash, object));
+    }
+
+    /// What is known about a client's forwarded SET that these effects answer with [`Failure::InDoubt`].
+    #[must_use]
+    pub fn set_in_doubt(&self, client: ClientToken) -> Option<SetInDoubt> {
+        self.sets_in_doubt.iter().find(|(token, _)| *token == client).map(|(_, set)| *set)
+    }
+
+    pub(crate) fn push_set_in_doubt(&mut self, client: ClientToken, set: SetInDoubt) {
+        self.sets_in_doubt.push((client, set));
     }
 
     /// The total size of the bytes that the effects refer to.

@@ -324,7 +324,8 @@ pub struct ForwardPut<'a> {
     pub hash: u128,
     /// The key.
     pub key: &'a [u8],
-    /// The key's new value, or a delete.
+    /// The key's new value, or a delete. Since version 11 the value dot of a blind write may be the first dot of the range
+    /// from which the receiver has to take the write's dot (rule S29).
     pub write: Write<'a>,
     /// The encoded context; `None` is a blind write.
     pub context: Option<&'a [u8]>,
@@ -434,7 +435,7 @@ pub enum NotCarriedOut {
     NotOwner,
     /// It waits for an incarnation, or its store takes no writes.
     NotCoordinating,
-    /// By its clock the deadline had passed.
+    /// By its clock the deadline had passed, or it has no dot in the write's range.
     Expired,
 }
 

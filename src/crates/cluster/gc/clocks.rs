@@ -38,7 +38,7 @@ const AWAITED_US: u64 = 500_000;
 const REVIEW_EVERY_US: u64 = 100_000;
 /// Clocks within this many milliseconds agree. It exceeds the network's measurement error, and far exceeds the skew of
 /// synchronised clocks.
-const APART_MS: u64 = 500;
+pub(crate) const APART_MS: u64 = 500;
 
 /// A write is acknowledged at most this long after its purge time. Replicas keep it for 7 s more (rule X3).
 const ACKNOWLEDGED_WITHIN_MS: u64 = 3_000;

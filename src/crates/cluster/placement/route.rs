@@ -6,6 +6,7 @@
 //!
 //! Invariant: a preference list names no node twice.
 
+use annulus_object::Actor;
 use annulus_object::keyspace::{Keyspaces, NO_KEYSPACES};
 
 use crate::base::feature::Feature;
@@ -162,6 +163,11 @@ pub trait Routes {
     /// The name of `core_for_digests` in 0.1.0. It holds the default, so that an old override still takes effect.
     #[doc(hidden)]
     fn core_for_bundles(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
+        None
+    }
+
+    /// The actor under which a member assigns dots, as far as this node has heard.
+    fn actor_of(&self, _node: NodeId) -> Option<Actor> {
         None
     }
 

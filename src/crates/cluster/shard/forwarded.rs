@@ -9,6 +9,7 @@ use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind};
 use crate::coordinator::compose::WriteRef;
+use crate::coordinator::forward::dot_range::DotRange;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::large_reads::{self, ReadKind, Reader};
 use crate::coordinator::put::{PutCommand, Repetition};
@@ -60,15 +61,18 @@ impl Parts {
         if let Some(bytes) = put.context {
             seen = ContextView::check(bytes).expect("checked with the message").to_context();
         }
+        let mut wanted = put.write;
+        let dot_range = if put.context.is_none() { DotRange::detach(&mut wanted) } else { None };
         let write = WriteRef {
             key: Key { bytes: put.key, partition, hash: put.hash },
-            wanted: put.write,
+            wanted,
             context: put.context.map(|_| &seen),
             own: put.own_last,
             own_is_alone: put.own_is_alone,
         };
         let options = RequestOptions::default();
-        let command = PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden };
+        let repetition = Repetition::Forbidden;
+        let command = PutCommand { origin, write, quorum, options, deadline_us, repetition, dot_range };
         let bytes = put.key.len() + put.write.value_bytes();
         if put.is_claimed && put.context.is_some() {
             self.on_accept(context, origin, &command);
@@ -80,6 +84,9 @@ impl Parts {
             context.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));
         } else {
             context.common.counters.forwarded += 1;
+            if let Some(range) = dot_range {
+                range.catch_up(context);
+            }
             self.requests.coordinate_put(context, &command);
         }
         self.context = seen;

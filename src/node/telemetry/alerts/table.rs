@@ -126,7 +126,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "in_doubt_total no_replicas_total read_timeouts_total",
         condition: Grows,
         minutes: 3,
-        action: "clients get `INDOUBT` or `NOQUORUM`: find the node that is down or slow",
+        action: "requests miss their quorums, so clients wait, or get `INDOUBT` or `NOQUORUM`: find the node that is down or slow",
     },
     Alert {
         name: "HintsWait",

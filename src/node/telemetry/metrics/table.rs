@@ -149,7 +149,7 @@ metrics! {
     Counter FallbackPuts "fallback_puts" "Writes that this core coordinated without owning the partition";
     Counter SloppyCopies "sloppy_copies" "Writes sent to a fallback node (sloppy quorum)";
     Counter CopiesAgain "copies_again" "Writes that were sent to a replica again because a connection was lost";
-    Counter InDoubt "in_doubt" "Clients that were told that a write may or may not survive";
+    Counter InDoubt "in_doubt" "Writes that ended in doubt, including those whose outcome a new round then found";
     Counter NoReplicas "no_replicas" "Clients that were told that too few nodes answer, before anything was sent";
     Counter ReadTimeouts "read_timeouts" "Reads that too few nodes answered";
     Counter StalePossible "stale_possible" "Reads that fewer than R replicas answered";
@@ -272,6 +272,7 @@ metrics! {
     Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
     Gauge DiskHangs "disk_hangs" "1 while a write of the core's write-ahead log has not ended for 5 s";
     Counter LogLinesDropped "log_lines_dropped" "Lines that were not logged because standard error was blocked or closed; counted by core 0";
+    Counter SetsRechecked "sets_rechecked" "Forwarded SETs that ended in doubt, and were looked up in a Paxos round";
 }
 
 /// Commands by what they are about.

@@ -1,5 +1,6 @@
 //! Passes the protocol's answer to a request on to the command, round or job that has made it.
 
+use annulus_cluster::SetInDoubt;
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_engine::Disk;
@@ -9,8 +10,11 @@ use annulus_object::{Dot, lww};
 use super::{CartRead, Operation, Purpose, Reader};
 use crate::commands::dynamo;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::execution::acceptors::expects_majority;
 use crate::shard::execution::conflict::Conflict;
+use crate::shard::execution::forwarded_set::ForwardedSet;
 use crate::shard::execution::own_writes::{OwnWrite, Written, misses_own_write};
 use crate::shard::execution::request::{QueueId, Target};
 use crate::shard::execution::task::TaskKind;
@@ -48,6 +52,9 @@ impl<D: Disk> Execution<D> {
             Written { own, context: effects.bytes(context) }
         };
         match answer {
+            Answer::Failed(Failure::InDoubt) if let Some(set) = effects.set_in_doubt(token) => {
+                self.on_set_in_doubt(core, answers, operation, set);
+            }
             Answer::Failed(failure) => self.on_failed(core, answers, operation, *failure),
             // The client asked for R replicas.
             Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
@@ -81,6 +88,19 @@ impl<D: Disk> Execution<D> {
         // The replicas may not have merged the siblings yet.
         let object = if operation.is_lww { lww::without_losers(object) } else { object };
         self.on_found(core, answers, (token, operation), &object, reach);
+    }
+
+    /// Lets a round settle a forwarded SET, if a majority is likely to answer.
+    #[cold]
+    fn on_set_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, operation: Operation, set: SetInDoubt) {
+        match operation.purpose {
+            Purpose::Write(blind) if expects_majority(core, blind.command.target()) => {
+                core.counts.add(Metric::SetsRechecked, 1);
+                let kind = TaskKind::Settle(ForwardedSet::new(set, operation.began_us));
+                self.tasks.complete_blind_write(blind.command, blind.reply, blind.events, kind);
+            }
+            _ => self.on_failed(core, answers, operation, Failure::InDoubt),
+        }
     }
 
     pub(in crate::shard::execution) fn on_failed(
@@ -230,7 +250,8 @@ impl<D: Disk> Execution<D> {
         }
         match beside {
             Some(newest) => {
-                self.tasks.resolve_conflict(blind.command, blind.reply, blind.events, Conflict::new(own, newest))
+                let kind = TaskKind::Resolve(Conflict::new(own, newest));
+                self.tasks.complete_blind_write(blind.command, blind.reply, blind.events, kind);
             }
             None => {
                 core.notifier.commit(None, blind.events);

@@ -34,7 +34,7 @@ use crate::shard::execution::{Answers, Execution};
 #[inline]
 fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     let has = |is_kind: fn(TaskKind) -> bool| round.tasks.iter().any(|task| is_kind(task.kind));
-    let is_cleanup = has(|kind| matches!(kind, TaskKind::Resolve(_)))
+    let is_cleanup = has(|kind| matches!(kind, TaskKind::Resolve(_) | TaskKind::Settle(_)))
         || has(|kind| matches!(kind, TaskKind::Purge)) && !object.is_persistent() && !object.awaits_merge()
         || has(|kind| matches!(kind, TaskKind::Fold(_))) && object.has_obsolete_pinned();
     let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
@@ -73,7 +73,7 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
         TaskKind::Cleanup(_) => {
             core.cluster.is_standalone() || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
         }
-        TaskKind::Rewrite => true,
+        TaskKind::Settle(_) | TaskKind::Rewrite => true,
         _ => false,
     };
     round.intent.is_some()
@@ -216,6 +216,9 @@ impl<D: Disk> Execution<D> {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
             let past = history_clock(self.engine(), &core.cluster, target.key.partition, object);
             context.insert(Dot::new(past.next(), Actor::CLAIMS));
+        }
+        if let TaskKind::Settle(set) = round.tasks[0].kind {
+            set.cover(&mut context);
         }
         self.tasks.of(round.hash).begin_commit(core);
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));

@@ -14,7 +14,7 @@ use super::{Round, Sent, only_removes};
 use crate::commands::table::Access;
 use crate::commands::unit;
 use crate::shard::core::Core;
-use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
+use crate::shard::execution::acceptors::{Majority, expects_majority, has_majority, is_bootstrapping};
 use crate::shard::execution::task::{CommitMode, Task, TaskKind};
 use crate::shard::execution::task_queues::TaskQueues;
 use crate::shard::execution::transaction::refusal_of;
@@ -66,9 +66,10 @@ impl<D: Disk> Execution<D> {
             && !mutated(Mutation::IntentReplacementNotRepeated);
         let only_follows_sets = matches!(round.settlement.sent(), Sent::NoChange)
             && round.tasks.iter().all(|task| matches!(task.kind, TaskKind::Resolve(_)));
-        let is_cleanup = matches!(first.kind, TaskKind::Cleanup(_));
+        // The next round of these finds out what is left to do.
+        let starts_afresh = matches!(first.kind, TaskKind::Cleanup(_) | TaskKind::Settle(_));
         let only_rewrites = round.intent.is_none() && round.is_repeatable();
-        let may_run_again = only_replaces_intent || only_follows_sets || only_rewrites || is_cleanup;
+        let may_run_again = only_replaces_intent || only_follows_sets || only_rewrites || starts_afresh;
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
             || failure == Failure::InDoubt && may_run_again;
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
@@ -125,11 +126,9 @@ impl<D: Disk> Execution<D> {
         }
         let is_lost = failure == Failure::TooLarge
             || failure == Failure::InDoubt && matches!(round.settlement.sent(), Sent::Other);
-        // A key that merges is served without a majority, so its next commands must not wait for one.
-        let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
         // The rounds could outlast `shutdown-timeout` many times, and their clients have been cut off.
         let has_time = !self.tasks.is_closed() && self.tasks.of(round.hash).may_retry(core);
-        if is_lost || !has_time || !expects_majority {
+        if is_lost || !has_time || !expects_majority(core, round.target()) {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let doubt = round.settlement.after_failure(core, failure, &round.tasks);
@@ -160,7 +159,7 @@ impl<D: Disk> Execution<D> {
                 core.notifier.commit(None, task.events.clone());
                 self.finish(core, answers, id, to, &task.reply);
             }
-            (TaskKind::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
+            (TaskKind::Resolve(_) | TaskKind::Settle(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
             (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
             _ if task.is_partly_done() => self.fail(core, answers, id, to, Failure::InDoubt),
             _ => self.fail(core, answers, id, to, failure),
