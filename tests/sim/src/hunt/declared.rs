@@ -23,6 +23,8 @@ pub const AIMED: &[(&str, &str)] = &[
     ("stop-skips-drain", "maintenance"),
     ("changed-key-denies-write", "maintenance"),
     ("expiry-keeps-receipts", "maintenance"),
+    ("settlement-spares-forward", "maintenance"),
+    ("seen-forward-repeated", "maintenance"),
     ("clock-step-followed", "clock-jumps"),
     ("first-clock-trusted", "clock-jumps"),
     ("ballots-keep-first-clock", "clock-jumps"),

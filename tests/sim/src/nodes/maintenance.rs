@@ -1,13 +1,14 @@
 //! Runs in which an operator restarts, drains, adds and removes nodes while clients work, or one link breaks.
 //!
 //! No reply may be an error then, and only a node that stops may close a connection. Errors are excused only after a
-//! crash, a cut or a stall of the disks, which leave writes in doubt. So is the doubt of a SET or a delete that was on the link as it
-//! broke. In every case each command must take effect at most once.
+//! crash, a cut or a stall of the disks, which leave writes in doubt. So is the doubt of a delete, or of a shared key's SET,
+//! that was on the link as it broke. In every case each command must take effect at most once.
 
 mod ledger;
 
 use std::ops::Range;
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 
@@ -32,8 +33,13 @@ const BUSY: Instant = 120 * MILLISECOND;
 /// A client's mean pause between two commands, while it is busy and otherwise.
 const BUSY_PAUSE: Instant = 2 * MILLISECOND;
 const IDLE_PAUSE: Instant = 80 * MILLISECOND;
+const SHORTEST_PAUSE: Instant = MILLISECOND / 4;
 /// The time until a silent link is suspected, and a command's deadline.
 const LINK_DOUBTS: Instant = 1300 * MILLISECOND;
+/// With this latency, a forwarded SET spends much of its time on the network.
+const FORWARD_LATENCY: Instant = 600;
+/// A node stores a write within this time.
+const SILENCE: Instant = 20 * MILLISECOND;
 /// Longer than a command's deadline.
 const STALL: Instant = 2 * SECOND;
 
@@ -44,6 +50,8 @@ enum Step {
     ChangeMembers,
     BreakLink,
     Crash,
+    /// The node stores some writes, sends nothing, and loses its power.
+    SilentCrash,
     CutProposers,
     /// The writes in flight outlast their deadline, and then take effect.
     StallDisks,
@@ -63,6 +71,14 @@ const STEPS: [Step; 11] = [
     Step::StallDisks,
 ];
 
+/// The steps of a run that aims at forwarded SETs.
+const FORWARD_STEPS: [Step; 3] = [Step::Restart, Step::Crash, Step::SilentCrash];
+
+/// Whether a run has five nodes, whose clients send SETs and deletes without a pause.
+fn aims_at_forwards(seed: u64) -> bool {
+    seed.is_multiple_of(2)
+}
+
 #[derive(Default)]
 struct Client {
     connection: Option<usize>,
@@ -77,8 +93,10 @@ pub(super) struct Maintenance {
     busy_until: Instant,
     /// The node that may close its connections.
     stopping: Option<usize>,
+    /// The first replica of a SET that has to be forwarded; `None` while a step waits for the next such SET.
+    coordinator: Option<usize>,
     excuses_errors: bool,
-    /// A link has just broken, so a write without a receipt that was sent over it may end in doubt until then.
+    /// A link has just broken, so a write that was sent over it and cannot be settled may end in doubt until then.
     excuses_doubts_until: Instant,
 }
 
@@ -91,6 +109,7 @@ impl Maintenance {
             is_running: false,
             busy_until: 0,
             stopping: None,
+            coordinator: None,
             excuses_errors: false,
             excuses_doubts_until: 0,
         }
@@ -100,8 +119,13 @@ impl Maintenance {
 impl World {
     pub(super) fn with_maintenance(seed: u64, options: &Options) -> Self {
         let mut random = Random::new(seed, Consumer::Shape, RANDOM_INDEX);
-        let (founders, machines) = *random.pick(&[(3, 3), (3, 3), (3, 4), (4, 4), (4, 5), (5, 5)]);
-        let mut world = Self::with_shape(seed, Shape { machines, ..Shape::without_faults(seed, founders) }, options);
+        let sizes = *random.pick(&[(3, 3), (3, 3), (3, 4), (4, 4), (4, 5), (5, 5)]);
+        let (founders, machines) = if aims_at_forwards(seed) { (5, 5) } else { sizes };
+        let mut shape = Shape { machines, ..Shape::without_faults(seed, founders) };
+        if aims_at_forwards(seed) {
+            shape.latency = FORWARD_LATENCY;
+        }
+        let mut world = Self::with_shape(seed, shape, options);
         // The heartbeats of many cores would take most of a run's time.
         for machine in &mut world.machines {
             machine.cores = machine.cores.min(if machines > COPIES { 1 } else { 2 });
@@ -124,14 +148,16 @@ impl World {
             self.keep_clients_busy();
             self.run_until(self.now + random.between(IDLE_PAUSE / 2, IDLE_PAUSE))?;
             self.keep_clients_busy();
-            self.take_step(*random.pick(&STEPS), &mut random)?;
+            let steps = if aims_at_forwards(self.seed) { &FORWARD_STEPS[..] } else { &STEPS };
+            self.take_step(*random.pick(steps), &mut random)?;
         }
         self.wait_until_any_node_may_stop()?;
         self.maintenance.is_running = false;
         self.heal()?;
         self.note_lost_connections();
         let node = self.active_nodes()[0];
-        let replies = self.pipeline(node, "PR 2", &Ledger::final_reads())?;
+        let reads = self.maintenance.ledger.final_reads();
+        let replies = self.pipeline(node, "PR 2", &reads)?;
         self.tally.keys += replies.len() as u64;
         self.tally.virtual_ms = self.now / MILLISECOND;
         self.maintenance.ledger.check(&replies).map_err(|text| Violation::new(Promise::Once, None, text))
@@ -140,16 +166,25 @@ impl World {
     fn take_step(&mut self, step: Step, random: &mut Random) -> Result<(), Violation> {
         let mut nodes = self.active_nodes();
         random.shuffle(&mut nodes);
-        let node = nodes[0];
+        let node = if aims_at_forwards(self.seed) { self.run_to_forwarded_set(step, random)? } else { nodes[0] };
         let longest = *random.pick(&[20 * MILLISECOND, SECOND]);
         let length = random.between(MILLISECOND, longest);
         self.tell(|| format!("FAULT {step:?} of n{node}, for {} ms", length / MILLISECOND));
         match step {
             Step::Restart => {
                 self.maintenance.stopping = Some(node);
+                let rechecked = self.count(Metric::SetsRechecked);
                 self.stop(node, length);
                 self.injected.add(Kind::Stop, 1);
                 self.wait_for_return(node)?;
+                // Its client gets no error, but has to wait.
+                if self.count(Metric::SetsRechecked) > rechecked {
+                    return Err(Violation::new(
+                        Promise::Maintenance,
+                        None,
+                        format!("the stop of n{node} has left a SET in doubt"),
+                    ));
+                }
             }
             Step::DrainAndCancel => {
                 self.send_admin(node, "DYN.ADMIN DRAIN", Kind::Stop);
@@ -177,6 +212,21 @@ impl World {
                 self.injected.add(Kind::Crash, 1);
                 self.wait_for_return(node)?;
             }
+            Step::SilentCrash => {
+                self.maintenance.excuses_errors = true;
+                let until = self.now + SILENCE;
+                self.network.links[node].iter_mut().for_each(|link| link.clogged_until = until + MILLISECOND);
+                self.run_until(until)?;
+                for socket in self.network.open_sockets_of(node) {
+                    if self.network.cores_towards(socket).is_some() {
+                        self.break_connection(socket);
+                    }
+                }
+                // The writes in doubt are settled, and their keys deleted, before it returns.
+                self.crash(node, STALL, true);
+                self.injected.add(Kind::Crash, 1);
+                self.wait_for_return(node)?;
+            }
             Step::CutProposers => {
                 self.maintenance.excuses_errors = true;
                 self.faults.aimed_cuts_until = self.now + SECOND / 2 + length;
@@ -200,6 +250,20 @@ impl World {
         self.note_lost_connections();
         self.maintenance.stopping = None;
         Ok(())
+    }
+
+    /// Runs until a client has sent a SET to a node that is no replica. Returns the node that is likely to coordinate it.
+    fn run_to_forwarded_set(&mut self, step: Step, random: &mut Random) -> Result<usize, Violation> {
+        self.maintenance.coordinator = None;
+        let deadline = self.now + SECOND;
+        while self.maintenance.coordinator.is_none() && self.now < deadline {
+            self.run_until(self.now + SHORTEST_PAUSE / 5)?;
+        }
+        let coordinator = *self.maintenance.coordinator.get_or_insert_default();
+        if matches!(step, Step::Crash) {
+            self.run_until(self.now + random.below(3 * self.shape.latency))?;
+        }
+        Ok(coordinator)
     }
 
     /// Returns when the change has begun to move data, so that the next step waits for its end.
@@ -263,7 +327,8 @@ impl World {
 
     /// Sends a client's next command, unless it waits for a reply or for its node.
     pub(super) fn step_maintenance_client(&mut self, number: usize) {
-        let pause = if self.now < self.maintenance.busy_until { BUSY_PAUSE } else { IDLE_PAUSE };
+        let busy_pause = if aims_at_forwards(self.seed) { SHORTEST_PAUSE } else { BUSY_PAUSE };
+        let pause = if self.now < self.maintenance.busy_until { busy_pause } else { IDLE_PAUSE };
         let delay = 1 + self.maintenance.random.waiting(pause);
         self.after(delay, Event::MaintenanceClient(number));
         self.note_lost_connection(number);
@@ -279,10 +344,24 @@ impl World {
             }
             None => return,
         };
-        let operation = self.maintenance.ledger.draw(number, &mut self.maintenance.random);
+        let Maintenance { ledger, random, excuses_errors, .. } = &mut self.maintenance;
+        let operation = if aims_at_forwards(self.seed) {
+            ledger.draw_for_forwards(number, random, *excuses_errors)
+        } else {
+            ledger.draw(number, random)
+        };
         self.maintenance.clients[number] = Client { connection: Some(connection), pending: Some(operation) };
         self.tally.requests += 1;
-        self.send_command(connection, &operation.command(), Purpose::Maintenance(number));
+        let command = operation.command();
+        if self.maintenance.coordinator.is_none()
+            && aims_at_forwards(self.seed)
+            && let Some((key, _)) = command.strip_prefix("SET ").and_then(|rest| rest.split_once(' '))
+            && let replicas = self.replicas_of(key)
+            && !replicas.contains(&node)
+        {
+            self.maintenance.coordinator = replicas.first().copied();
+        }
+        self.send_command(connection, &command, Purpose::Maintenance(number));
     }
 
     fn note_lost_connections(&mut self) {
@@ -320,7 +399,8 @@ impl World {
         if is_in_doubt {
             self.maintenance.ledger.on_doubt(operation);
         }
-        let was_on_link = is_in_doubt && !operation.has_receipt() && self.now < self.maintenance.excuses_doubts_until;
+        let was_on_link =
+            is_in_doubt && !operation.can_be_settled() && self.now < self.maintenance.excuses_doubts_until;
         if !self.maintenance.excuses_errors && !was_on_link {
             self.probes.violation = Some(Violation::new(Promise::Maintenance, None, describe()));
         }

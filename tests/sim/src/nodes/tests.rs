@@ -12,6 +12,7 @@ mod conditional_accepts;
 mod connections;
 mod field_expiry;
 mod first_join;
+mod forwarded_sets;
 mod founding;
 mod full_nodes;
 mod functions;

@@ -15,7 +15,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, ForwardOutcome, Message, Refusal, Unverified, WriteOutcome,
 };
-use annulus_object::{Clock, Database, ObjectView, value};
+use annulus_object::{Clock, Database, ObjectView, Write, value};
 
 use crate::checkers::{Promise, Violation};
 
@@ -47,6 +47,7 @@ const TRANSACTIONS: u32 = 10;
 const NUMBERED_SETTINGS: u32 = 11;
 const WRITE_BATCHES: u32 = 11;
 const STRING_RECEIPTS: u32 = 11;
+const DOT_RANGES: u32 = 11;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -100,7 +101,11 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::VersionReply { .. } => FIRST,
         Message::BundleRead(_) | Message::BundleReply(_) => DIGEST_READS,
         Message::ObjectReply { object, .. } => object.map_or(FIRST, of_object),
-        Message::ForwardPut(put) => of_key(put.key).max(of_value(put.write.value)).max(since(PAXOS, put.is_claimed)),
+        Message::ForwardPut(put) => {
+            let has_dot_range = put.context.is_none() && put.write.value_dot.is_some_and(|dot| dot != Write::VERSIONED);
+            let of_write = of_value(put.write.value).max(since(DOT_RANGES, has_dot_range));
+            of_key(put.key).max(of_write).max(since(PAXOS, put.is_claimed))
+        }
         Message::ForwardGet { key, claims, is_last_resort, .. } => {
             of_key(key).max(since(PAXOS, claims)).max(since(CONFLICT_REPORTS, is_last_resort))
         }
