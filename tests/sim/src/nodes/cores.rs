@@ -331,7 +331,10 @@ impl World {
     fn disk_time(&mut self, node: usize) -> Instant {
         let (slow_until, slow_time) = self.machines[node].slow_disk;
         let mean = if slow_until > self.now { slow_time } else { DISK_TIME };
-        mean / 2 + self.timing.waiting(mean / 2)
+        let time = mean / 2 + self.timing.waiting(mean / 2);
+        let idle_at = &mut self.machines[node].disk_idle_at;
+        *idle_at = (self.now + time).max(*idle_at);
+        time
     }
 
     fn start_disk_operations(&mut self, id: CoreId, shard: &mut SimulatedShard) {

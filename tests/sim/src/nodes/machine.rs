@@ -84,6 +84,8 @@ pub(super) struct Machine {
     pub slow_turns: (Instant, Instant),
     /// Until then, every disk operation takes about so long.
     pub slow_disk: (Instant, Instant),
+    /// When the last of the disk operations that have begun will end.
+    pub disk_idle_at: Instant,
     pub fails_next_write: bool,
     /// New writes to this core's small log do not end.
     pub stuck_log: Option<u16>,
@@ -129,6 +131,7 @@ impl Machine {
             paused_until: 0,
             slow_turns: (0, 0),
             slow_disk: (0, 0),
+            disk_idle_at: 0,
             fails_next_write: false,
             stuck_log: None,
             has_no_space: false,

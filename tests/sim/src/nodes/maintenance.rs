@@ -240,6 +240,10 @@ impl World {
                 }
                 self.injected.add(Kind::SlowDisk, 1);
                 self.run_until(self.now + STALL)?;
+                // An operation may take several times the mean, and a background write can block the log later on.
+                let ends = self.machines.iter().map(|machine| machine.disk_idle_at).fold(self.now, Instant::max);
+                self.tell(|| format!("the last stalled disk operation ends at {} ms", ends / MILLISECOND));
+                self.run_until(ends)?;
             }
         }
         self.run_until(self.now + BUSY)?;
