@@ -7,6 +7,7 @@ use annulus_object::keyspace::Keyspaces;
 
 use super::Shard;
 use super::core::Surroundings;
+use crate::commands::admin::keyspaces::words_of;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::node::telemetry::metrics::Metric;
 
@@ -66,8 +67,8 @@ impl<D: Disk> Shard<D> {
 
 fn log_changes(before: &Keyspaces, after: &Keyspaces) {
     for (changed, cut_off_after) in after.entries().filter(|new| before.entries().all(|old| old != *new)) {
-        let cut_off_after_ms = cut_off_after.as_ms();
-        tracing::info!(keyspace = %changed.name, policy = ?changed.policy, cut_off_after_ms, "a keyspace has a new policy");
+        let policy = words_of(&changed.policy, cut_off_after).join(" ");
+        tracing::info!(keyspace = %changed.name, policy, "a keyspace has a new policy");
     }
     for dropped in before.list().iter().filter(|old| after.list().iter().all(|new| new.name != old.name)) {
         tracing::info!(keyspace = %dropped.name, "a keyspace is dropped");

@@ -64,7 +64,7 @@ impl<D: Disk> Dispatch<'_, D> {
             UserAction::Libraries(_) | UserAction::ReadLibraries => unreachable!("ACL changes no library"),
         };
         let client = &self.requester.client;
-        tracing::info!(peer = %client.peer, by = shown(client.user_name()), what, ?users, "a change of users was requested");
+        tracing::info!(peer = %client.peer, by = shown(client.user_name()), what, users = users.join(" "), "a change of users was requested");
         self.submit_change(change)
     }
 

@@ -4,6 +4,7 @@ use annulus_engine::Disk;
 
 use super::dispatch::{Dispatch, DispatchResult};
 use crate::commands::Args;
+use crate::commands::admin::survey::printable;
 use crate::commands::client_state::Buffers;
 use crate::commands::connection::subscriber_counts::SubscriberQuery;
 use crate::commands::session::{self, Answer, SessionCommand};
@@ -17,6 +18,8 @@ use crate::shard::figures;
 
 /// A longer reply buffer is not kept for the next command.
 const KEPT_SCRATCH_BYTES_MAX: usize = 64 << 10;
+/// The log shows so many arguments of an admin request.
+const LOGGED_ARGUMENTS_MAX: usize = 64;
 
 impl<D: Disk> Dispatch<'_, D> {
     /// A command about the connection or the node.
@@ -83,7 +86,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.give(self.core.number, row, 0, args, to);
             }
             Answer::Operate(request) if command == Command::ConfigSet => self.configure_cluster(row, args, request)?,
-            Answer::Operate(request) => self.operate(request)?,
+            Answer::Operate(request) => self.operate(args, request)?,
             Answer::ChangeUsers(change) => self.change_users(change)?,
             Answer::Survey if command == Command::DynAdminSnapshot => self.route_all_snapshots(args)?,
             Answer::Survey => self.route_survey(row, args)?,
@@ -100,13 +103,14 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Sends an admin request to the control plane, whose result becomes the reply.
-    pub(super) fn operate(&mut self, request: AdminRequest) -> DispatchResult {
+    pub(super) fn operate(&mut self, args: Args<'_>, request: AdminRequest) -> DispatchResult {
         self.routing.check_operations()?;
         let client = &self.requester.client;
         if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload | AdminMode::Backup(..)) {
             let id = client.id;
             let peer = &client.peer;
-            tracing::info!(client = id, %peer, changes = ?request.changes, manner = ?request.manner, "a cluster-wide change was requested");
+            let words: Vec<String> = args.iter().take(LOGGED_ARGUMENTS_MAX).map(|word| printable(word)).collect();
+            tracing::info!(client = id, %peer, command = words.join(" "), "a cluster-wide change was requested");
         }
         let to = self.requester.reserve();
         let protocol = self.requester.client.protocol;

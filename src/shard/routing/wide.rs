@@ -47,7 +47,9 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.route_every_core(row, kind, cores, args);
             }
             Some(Command::FlushAll | Command::FlushDb) if !may_flush_with(&args[1..]) => self.reply(syntax_error),
-            Some(Command::FlushAll) => self.operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Flush })?,
+            Some(Command::FlushAll) => {
+                self.operate(args, AdminRequest { changes: Vec::new(), manner: AdminMode::Flush })?
+            }
             Some(Command::FlushDb) => self.route_flushdb(),
             Some(Command::Keys) if !is_standalone && self.can_name_partitions() => {
                 self.route_keys_listing(row, args)?
