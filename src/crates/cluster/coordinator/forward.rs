@@ -430,9 +430,16 @@ impl Forward {
             }
             ForwardOutcome::Failed(Failure::InDoubt) => return self.end_in_doubt(context),
             ForwardOutcome::Failed(failure) => self.fail(context, failure),
+            // The write has outlasted its deadline only to wait for the end of its range.
+            ForwardOutcome::NotCarriedOut(_)
+                if self.dot_range.is_some() && context.now.steady_us >= self.deadline_us =>
+            {
+                self.fail(context, Failure::NoReplicas);
+            }
             // The write might miss another range too.
             ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if self.dot_range.is_some() => {
                 self.dot_range = None;
+                self.ends_us = self.deadline_us;
                 return Next::Again;
             }
             // The reply carried the replica's clock, so the retry's deadline will be valid there.

@@ -20,6 +20,8 @@ use crate::gc::clocks::APART_MS;
 const RANGE_MS: u64 = 250;
 /// The clocks of two members differ by at most this much, unless one has assigned dots with a wrong time.
 const SKEW_MS_MAX: u64 = 2 * APART_MS;
+/// Two nodes' estimates of the cluster time differ by their measurement errors, which stay below this.
+const ESTIMATE_ERROR_MS: u64 = 200;
 /// A larger write might not arrive within its range, and would then be sent twice.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
@@ -46,7 +48,7 @@ impl DotRange {
         }
         let range = Self { first: Dot::new(clock, context.routes.actor_of(replica)?) };
         // A replica's time may be behind the cluster's.
-        let left_ms = (range.last().clock.unix_ms() + APART_MS).saturating_sub(cluster_ms);
+        let left_ms = (range.last().clock.unix_ms() + APART_MS + ESTIMATE_ERROR_MS).saturating_sub(cluster_ms);
         (range.last().clock <= CLOCK_LAST).then_some((range, context.now.steady_us + left_ms * 1000))
     }
 

@@ -163,7 +163,7 @@ fn a_settlement_waits_until_the_range_has_passed_on_a_clock_that_is_behind() {
     cluster.begin_without(MessageKind::Replicate, "SET cart:k new");
     assert_eq!(cluster.reply_after_crash(), "+OK");
     let waited_ms = (cluster.world.now - began) / MILLISECOND;
-    assert!((745..1000).contains(&waited_ms), "{waited_ms} ms");
+    assert!((945..1200).contains(&waited_ms), "{waited_ms} ms");
 }
 
 #[test]
