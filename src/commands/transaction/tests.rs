@@ -291,6 +291,22 @@ fn long_work_leaves_the_core() {
     }
 }
 
+#[test]
+fn a_source_gives_up_its_pages_only_for_a_long_result() {
+    let mut store = Store::new(8);
+    store.ask("lua for i = 1, 600 do r('sadd', 'source', i) end");
+    store.checkpoint_all();
+    let mut keeps_pages = |commands: &str| {
+        let mut workspace = store.begin(&[Arc::new(transaction(commands))]);
+        while let Some(needs) = store.pass(&mut workspace) {
+            store.supply(&mut workspace, needs);
+        }
+        workspace.take_tree(b"source").tree.has_loaded_pages()
+    };
+    assert!(keeps_pages("SINTERCARD 2 source source; SADD k member"));
+    assert!(!keeps_pages("SUNIONSTORE k source"));
+}
+
 /// `l`, `s`, `z` and `n` are one of a few keys, `#` is a number, and `*` is many pairs of them.
 const COMMANDS: &str = "RPUSH l *,RPUSH l *,LPUSH l #,LPOP l #,LREM l 0 #,LINDEX l #,LMOVE l l LEFT RIGHT,RENAME l l,\
     LMPOP 2 l l RIGHT,COPY l l REPLACE,EXPIRE l #,PERSIST l,TTL l,DEL l s,SADD s *,SADD s *,SREM s *,SMOVE s s #,\

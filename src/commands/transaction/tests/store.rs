@@ -152,7 +152,7 @@ impl Store {
         workspace.run(thread, scope, &mut |_| None)
     }
 
-    fn supply(&mut self, workspace: &mut Workspace, needs: Needs) {
+    pub(super) fn supply(&mut self, workspace: &mut Workspace, needs: Needs) {
         for name in &needs.keys {
             workspace.insert(name, Ok(self.lock(name)));
         }

@@ -390,17 +390,3 @@ fn a_long_read_ends_although_its_root_is_read_from_the_disk_for_each_run() -> Ou
     world.restart_all()?;
     world.expect_list(0..1100)
 }
-
-#[test]
-fn a_source_stays_whole_when_a_long_result_takes_the_memory_of_its_pages() -> Outcome {
-    const MEMBERS: usize = 600;
-    let (mut world, [node, ..]) = World::founded(three_nodes(), "source")?;
-    for first in (0..MEMBERS).step_by(100) {
-        world.write_pages(node, &with_elements("SADD source", first..first + 100))?;
-    }
-    let client = world.client(node, 0);
-    let replies = world.ask(client, "SUNIONSTORE k source; SINTERCARD 2 k source; SADD source new; SDIFF source k");
-    let count = format!(":{MEMBERS}");
-    assert_eq!(replies, [&count, &count, ":1", "*1 $3 new"]);
-    Ok(())
-}
