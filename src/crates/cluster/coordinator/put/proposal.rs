@@ -6,11 +6,14 @@
 //!            └─ no answer is left ───────▶ in doubt
 //! ```
 //!
+//! A write without a receipt may never be settled. So while one replica's answer is missing, the replica that has refused is
+//! asked again. Most refusals are brief: a SET that has just been acknowledged is not on the third disk yet (rule C3).
+//!
 //! Invariant: until then the object goes nowhere else, neither into the local store nor to a fallback (rule C4).
 
 use annulus_object::ObjectView;
 
-use super::{Phase, Put};
+use super::{NODES_RETRY_US, Phase, Put};
 use crate::base::ids::NodeId;
 use crate::base::slab::Handle;
 use crate::bugs;
@@ -37,6 +40,8 @@ pub(super) struct Proposal {
     unanswered: u32,
     /// Those of them whose entry or reply may be lost.
     lost: u32,
+    /// Those that have refused it, and have not been asked again.
+    refused: u32,
     /// Those that may have stored the object, whatever they answer (rule C5).
     uncertain: u32,
 }
@@ -114,6 +119,7 @@ impl Put {
             }
             return was_unanswered;
         }
+        self.proposal.refused |= slot;
         if refusal == Refusal::Store {
             self.proposal.uncertain |= slot;
         }
@@ -170,12 +176,26 @@ impl Put {
             return;
         }
         if self.proposal.uncertain != 0 && !bugs::UNCERTAIN_PROPOSAL_REPEATED.is_on() {
+            if self.may_ask_again(context) {
+                self.wake_us = self.deadline_us.min(context.now.steady_us + NODES_RETRY_US);
+                return;
+            }
             return self.end_proposal_in_doubt(context);
         }
         context.common.counters.claims_again += 1;
         conditional::note_contention(context, self.hash);
         self.stamped = None;
         self.refuse(context, Failure::NotCoordinating);
+    }
+
+    /// Whether a replica that has refused the write may still spare it a doubt.
+    fn may_ask_again(&self, context: &EventContext<'_>) -> bool {
+        let Proposal { refused, unanswered, uncertain, .. } = self.proposal;
+        let until_us = self.deadline_us.min(self.copies.started_us() + lease_us(context));
+        refused != 0
+            && unanswered | uncertain != 0
+            && context.now.steady_us < until_us
+            && !self.options.has(RequestOptions::HAS_RECEIPT)
     }
 
     fn end_proposal_in_doubt(&mut self, context: &mut EventContext<'_>) {
@@ -224,9 +244,14 @@ impl Put {
             && self.copies.owners_in(self.proposal.unanswered).all(|node| context.is_suspected(node))
     }
 
-    /// Sends the lost entries again, or gives up.
+    /// Sends the lost and the refused entries again, or gives up.
     pub(super) fn on_proposal_time(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let now_us = context.now.steady_us;
+        if self.may_ask_again(context) {
+            let sent = self.send_condition_again(context, id, self.proposal.refused);
+            self.proposal.refused &= !sent;
+            self.proposal.unanswered |= sent;
+        }
         if self.proposal.unanswered == 0 {
             return self.end_if_all_answered(context);
         }
@@ -236,12 +261,18 @@ impl Put {
         if now_us >= self.copies.started_us() + lease_us(context) {
             self.end_hold(context);
         }
+        self.proposal.lost &= !self.send_condition_again(context, id, self.proposal.lost);
+        self.wake_us = self.deadline_us.min(now_us + context.common.limits.reroute_after_us);
+    }
+
+    /// Returns the slots whose entries it has sent.
+    fn send_condition_again(&self, context: &mut EventContext<'_>, id: Handle, slots: u32) -> u32 {
         let (grant, base) = self.conditional_grant();
         // The entry must carry the fingerprint under which this node has promised.
-        if context.routes.standing(self.partition).mark == grant.mark {
-            context.common.counters.copies_again += u64::from(self.proposal.lost.count_ones());
-            self.proposal.lost &= !self.copies.batch_conditional(context, id, self.proposal.lost, grant.mark, base);
+        if context.routes.standing(self.partition).mark != grant.mark {
+            return 0;
         }
-        self.wake_us = self.deadline_us.min(now_us + context.common.limits.reroute_after_us);
+        context.common.counters.copies_again += u64::from(slots.count_ones());
+        self.copies.batch_conditional(context, id, slots, grant.mark, base)
     }
 }

@@ -327,9 +327,24 @@ fn a_command_that_a_dead_replica_may_have_is_in_doubt() {
     assert_holds_but_for(&["uncertain-proposal-repeated"], || {
         let (mut world, client) = with_lost_yes();
         world.set_up(1, false);
-        world.wait(20);
+        world.wait(600);
         world.told[&client] == ClientReply::Failed(Failure::InDoubt)
     });
+}
+
+#[test]
+fn a_replica_that_has_refused_is_asked_again_while_an_answer_is_missing() {
+    for is_dead in [true, false] {
+        let (mut world, client) = with_lost_yes();
+        world.cuts.extend([(0, 1), (1, 0)]);
+        world.set_up(1, !is_dead);
+        world.wait(120);
+        assert!(!world.told.contains_key(&client), "{:?}", world.told[&client]);
+        world.nodes[2].store.keeps_clock = true;
+        world.wait(120);
+        assert!(world.is_written(client), "{:?}", world.told.get(&client));
+        assert!((0..3).all(|replica| value_on(&world, replica) == "a"));
+    }
 }
 
 #[test]
