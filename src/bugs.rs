@@ -40,6 +40,8 @@ pub(crate) const CHANGED_KEY_DENIES_WRITE: Bug = Bug::new("changed-key-denies-wr
 pub(crate) const SETTLEMENT_SPARES_FORWARD: Bug = Bug::new("settlement-spares-forward");
 /// A forwarded SET runs again after a doubt, although the key may have had its value and has another one now.
 pub(crate) const SEEN_FORWARD_REPEATED: Bug = Bug::new("seen-forward-repeated");
+/// The settlement of a forwarded SET misses its trace in one replica's context, so a value that was deleted returns.
+pub(crate) const SETTLEMENT_READS_ONE_CONTEXT: Bug = Bug::new("settlement-reads-one-context");
 
 /// A node stops without a drain, so the commands that other nodes have forwarded to it end in doubt.
 pub(crate) const STOP_SKIPS_DRAIN: Bug = Bug::new("stop-skips-drain");
@@ -171,6 +173,7 @@ const ALL: &[Bug] = &[
     STOP_SKIPS_DRAIN,
     SETTLEMENT_SPARES_FORWARD,
     SEEN_FORWARD_REPEATED,
+    SETTLEMENT_READS_ONE_CONTEXT,
 ];
 
 /// The bugs of this crate, and of the crates below it.

@@ -38,6 +38,8 @@ pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
 
 /// A replica gives a forwarded SET a dot outside its range, so the SET survives its settlement and returns after a delete.
 pub(crate) const SET_LEAVES_DOT_RANGE: Bug = Bug::new("set-leaves-dot-range");
+/// A forwarded SET is settled before its range has passed on a clock that is behind, so it replaces a later write.
+pub(crate) const SETTLEMENT_IGNORES_LAG: Bug = Bug::new("settlement-ignores-lag");
 
 /// A replica acknowledges a batch when its first write is stored.
 pub(crate) const BATCH_ACKED_AT_FIRST_WRITE: Bug = Bug::new("batch-acked-at-first-write");
@@ -140,4 +142,5 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     PARTIAL_REPLICA_SAYS_YES,
     UNSYNCED_BASE_COUNTS,
     SET_LEAVES_DOT_RANGE,
+    SETTLEMENT_IGNORES_LAG,
 ];

@@ -10,7 +10,7 @@
 //! replica's own write cannot return, wherever it is.
 
 use annulus_cluster::SetInDoubt;
-use annulus_object::value::Outcome;
+use annulus_cluster::data_plane::event::Get;
 use annulus_object::{Clock, Context};
 
 use super::doubt::CONCLUSIVE_US;
@@ -33,21 +33,35 @@ impl ForwardedSet {
         Self { set, sent_us }
     }
 
-    /// Decides by a majority's object. A FLUSHALL or an eviction may have removed the versions up to `removed_to`.
-    pub(super) fn outcome(&self, core: &Core, object: &ReadObject<'_>, removed_to: Clock) -> Outcome {
+    /// Lets a prepare look for the SET as for a client's own write, in the context of every acceptor. Otherwise it reads only
+    /// one of two replicas that have the same versions.
+    pub(super) fn search_in(&self, prepare: &mut Get<'_>) {
+        if !bugs::SETTLEMENT_READS_ONE_CONTEXT.is_on() {
+            prepare.own_last = Some(self.set.first_dot());
+        }
+    }
+
+    /// Whether a majority's object lets the round answer the SET. A FLUSHALL or an eviction may have removed the versions up to
+    /// `removed_to`. Full replicas take no new value, and the SET cannot be refused any more.
+    pub(super) fn can_be_settled(
+        &self,
+        core: &Core,
+        object: &ReadObject<'_>,
+        removed_to: Clock,
+        is_full: bool,
+    ) -> bool {
         let first = self.set.first_dot();
         let may_have_expired = (1..=core.now.unix_ms + EXPIRY_MARGIN_MS).contains(&self.set.expires_at_ms());
         let is_late = core.now_us() - self.sent_us > CONCLUSIVE_US;
         let may_be_forgotten = may_have_expired || is_late || first.clock <= removed_to;
         if self.is_unseen(object) {
-            return if may_be_forgotten { Outcome::Unknown } else { Outcome::NotApplied };
+            return !may_be_forgotten && !is_full;
         }
         // Another client may have written the same, but then the SET would change nothing.
-        let has_value = !object.is_folded()
+        !object.is_folded()
             && object
                 .shown()
-                .is_some_and(|shown| shown.value.is_some_and(|it| self.set.writes(it, shown.expires_at_ms)));
-        if has_value { Outcome::Applied } else { Outcome::Unknown }
+                .is_some_and(|shown| shown.value.is_some_and(|it| self.set.writes(it, shown.expires_at_ms)))
     }
 
     /// Whether the object has no trace of the SET.

@@ -371,7 +371,10 @@ impl<D: Disk> Execution<D> {
         round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
         let awaited =
             round.own.and_then(|own| self.cart_cache.awaited_write(core, target, own, round.tasks[0].repairs));
-        let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
+        let mut get = Get { deadline_us, ..get_request(core, token, target, awaited) };
+        if let TaskKind::Settle(set) = round.tasks[0].kind {
+            set.search_in(&mut get);
+        }
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
         let is_lock = matches!(round.tasks[0].kind, TaskKind::Lock(_));
@@ -438,7 +441,8 @@ impl<D: Disk> Execution<D> {
             && !round.settlement.has_applied()
         {
             let removed_to = core.cluster.view.dead.max(self.engine().eviction_horizon(partition));
-            if set.outcome(core, &object, removed_to) == value::Outcome::Unknown {
+            let fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, hash));
+            if !set.can_be_settled(core, &object, removed_to, fullness.is_some()) {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);
             }

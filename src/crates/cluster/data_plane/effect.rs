@@ -3,6 +3,7 @@
 //! Invariant: the driver executes `Store` and `Load` in order and before the next event, so that the shard's lookups
 //! see its own writes (rule S2). Sends may be delayed.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use annulus_object::{Dot, Fullness, ObjectView};
@@ -233,7 +234,7 @@ pub struct Effects {
     list: Vec<Effect>,
     bytes: Vec<u8>,
     written: Vec<(u128, Span)>,
-    sets_in_doubt: Vec<(ClientToken, SetInDoubt)>,
+    sets_in_doubt: BTreeMap<ClientToken, SetInDoubt>,
 }
 
 impl Effects {
@@ -274,11 +275,11 @@ impl Effects {
     /// What is known about a client's forwarded SET that these effects answer with [`Failure::InDoubt`].
     #[must_use]
     pub fn set_in_doubt(&self, client: ClientToken) -> Option<SetInDoubt> {
-        self.sets_in_doubt.iter().find(|(token, _)| *token == client).map(|(_, set)| *set)
+        self.sets_in_doubt.get(&client).copied()
     }
 
     pub(crate) fn push_set_in_doubt(&mut self, client: ClientToken, set: SetInDoubt) {
-        self.sets_in_doubt.push((client, set));
+        self.sets_in_doubt.insert(client, set);
     }
 
     /// The total size of the bytes that the effects refer to.

@@ -11,6 +11,7 @@ use siphasher::sip128::SipHasher13;
 use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::CLOCK_LAST;
+use crate::bugs;
 use crate::coordinator::compose::WriteRef;
 use crate::data_plane::event_context::EventContext;
 use crate::gc::clocks::APART_MS;
@@ -48,7 +49,8 @@ impl DotRange {
         }
         let range = Self { first: Dot::new(clock, context.routes.actor_of(replica)?) };
         // A replica's time may be behind the cluster's.
-        let left_ms = (range.last().clock.unix_ms() + APART_MS + ESTIMATE_ERROR_MS).saturating_sub(cluster_ms);
+        let lag_ms = if bugs::SETTLEMENT_IGNORES_LAG.is_on() { 0 } else { APART_MS + ESTIMATE_ERROR_MS };
+        let left_ms = (range.last().clock.unix_ms() + lag_ms).saturating_sub(cluster_ms);
         (range.last().clock <= CLOCK_LAST).then_some((range, context.now.steady_us + left_ms * 1000))
     }
 
@@ -66,7 +68,8 @@ impl DotRange {
     /// Moves this replica's clock into the range if it is a little behind. It does not follow a clock that is far ahead.
     pub(crate) fn catch_up(self, context: &mut EventContext<'_>) {
         let now_ms = context.now.unix_ms;
-        if (now_ms..=now_ms + SKEW_MS_MAX).contains(&self.first.clock.unix_ms()) {
+        let is_near = (now_ms..=now_ms + SKEW_MS_MAX).contains(&self.first.clock.unix_ms());
+        if is_near && context.store.clock() < self.first.clock {
             context.store.stamp(now_ms, self.first.clock);
         }
     }
