@@ -1,7 +1,7 @@
 //! Runs in which an operator restarts, drains, adds and removes nodes while clients work, or one link breaks.
 //!
 //! No reply may be an error then, and only a node that stops may close a connection. Errors are excused only after a
-//! crash, a cut or a stall of the disks, which leave writes in doubt. So is the doubt of a delete, or of a shared key's SET,
+//! crash, a cut or a stall of the disks, which leave writes in doubt. So is the doubt of a shared key's SET or delete
 //! that was on the link as it broke. In every case each command must take effect at most once.
 
 mod ledger;
@@ -40,6 +40,8 @@ const LINK_DOUBTS: Instant = 1300 * MILLISECOND;
 const FORWARD_LATENCY: Instant = 600;
 /// A node stores a write within this time.
 const SILENCE: Instant = 20 * MILLISECOND;
+/// A delay on a link that lets no node suspect another.
+const LATE_FORWARD: Instant = 90 * MILLISECOND;
 /// Longer than a command's deadline.
 const STALL: Instant = 2 * SECOND;
 
@@ -171,21 +173,7 @@ impl World {
         let length = random.between(MILLISECOND, longest);
         self.tell(|| format!("FAULT {step:?} of n{node}, for {} ms", length / MILLISECOND));
         match step {
-            Step::Restart => {
-                self.maintenance.stopping = Some(node);
-                let rechecked = self.count(Metric::SetsRechecked);
-                self.stop(node, length);
-                self.injected.add(Kind::Stop, 1);
-                self.wait_for_return(node)?;
-                // Its client gets no error, but has to wait.
-                if self.count(Metric::SetsRechecked) > rechecked {
-                    return Err(Violation::new(
-                        Promise::Maintenance,
-                        None,
-                        format!("the stop of n{node} has left a SET in doubt"),
-                    ));
-                }
-            }
+            Step::Restart => self.restart_cleanly(node, length)?,
             Step::DrainAndCancel => {
                 self.send_admin(node, "DYN.ADMIN DRAIN", Kind::Stop);
                 self.run_until(self.now + BUSY + length)?;
@@ -256,6 +244,29 @@ impl World {
         Ok(())
     }
 
+    /// Restarts a node, which must leave no SET in doubt. The client of such a SET gets no error, but has to wait.
+    fn restart_cleanly(&mut self, node: usize, downtime: Instant) -> Result<(), Violation> {
+        self.maintenance.stopping = Some(node);
+        let rechecked = self.count(Metric::SetsRechecked);
+        let stopped_at = self.now;
+        if aims_at_forwards(self.seed) {
+            // The forwarded writes arrive when a node that does not wait for its peers has stopped.
+            self.network.links.iter_mut().for_each(|links| links[node].clogged_until = stopped_at + LATE_FORWARD);
+        }
+        self.stop(node, downtime);
+        self.injected.add(Kind::Stop, 1);
+        self.wait_for_return(node)?;
+        if aims_at_forwards(self.seed) {
+            // A SET is counted only when its range of dots has passed.
+            self.run_until(self.now.max(stopped_at + LINK_DOUBTS))?;
+        }
+        if self.count(Metric::SetsRechecked) > rechecked {
+            let text = format!("the stop of n{node} has left a SET in doubt");
+            return Err(Violation::new(Promise::Maintenance, None, text));
+        }
+        Ok(())
+    }
+
     /// Runs until a client has sent a SET to a node that is no replica. Returns the node that is likely to coordinate it.
     fn run_to_forwarded_set(&mut self, step: Step, random: &mut Random) -> Result<usize, Violation> {
         self.maintenance.coordinator = None;
@@ -264,7 +275,7 @@ impl World {
             self.run_until(self.now + SHORTEST_PAUSE / 5)?;
         }
         let coordinator = *self.maintenance.coordinator.get_or_insert_default();
-        if matches!(step, Step::Crash) {
+        if matches!(step, Step::Crash | Step::Restart) {
             self.run_until(self.now + random.below(3 * self.shape.latency))?;
         }
         Ok(coordinator)
