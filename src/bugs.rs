@@ -35,6 +35,8 @@ pub(crate) const EXPIRY_KEEPS_RECEIPTS: Bug = Bug::new("expiry-keeps-receipts");
 
 /// A write without a receipt runs again after a doubt, although the key has changed, so an INCR counts twice.
 pub(crate) const CHANGED_KEY_DENIES_WRITE: Bug = Bug::new("changed-key-denies-write");
+/// A write in doubt counts as applied because the key has some Paxos write, so two GETDELs return one value.
+pub(crate) const ANY_BALLOT_CONFIRMS_WRITE: Bug = Bug::new("any-ballot-confirms-write");
 
 /// The settlement of a forwarded SET spares the write that the silent replica has made, so that returns after a delete.
 pub(crate) const SETTLEMENT_SPARES_FORWARD: Bug = Bug::new("settlement-spares-forward");
@@ -170,6 +172,7 @@ const ALL: &[Bug] = &[
     STALE_COPY_ANSWERS,
     EXPIRY_KEEPS_RECEIPTS,
     CHANGED_KEY_DENIES_WRITE,
+    ANY_BALLOT_CONFIRMS_WRITE,
     STOP_SKIPS_DRAIN,
     SETTLEMENT_SPARES_FORWARD,
     SEEN_FORWARD_REPEATED,

@@ -13,7 +13,7 @@ mod messages;
 mod silent_peers;
 mod writes;
 
-use annulus_object::{Actor, Context, Database, Fullness};
+use annulus_object::{Actor, Clock, Context, Database, Fullness};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
@@ -348,6 +348,12 @@ impl Shard {
     /// refuses: the acceptors store its write in any case.
     pub fn fullness_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Fullness> {
         self.parts.requests.fullness_of_round(Origin::Client(prepare), hash)
+    }
+
+    /// The ballot that a client's prepare has won. The round's write gets a dot with this clock, and no other Paxos write does.
+    /// `None` if the round has ended, or if its proposer runs an older release.
+    pub fn ballot_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Clock> {
+        self.parts.requests.ballot_of_round(Origin::Client(prepare), hash)
     }
 
     /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow. Affects only CPU caches.

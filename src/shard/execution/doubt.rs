@@ -1,4 +1,8 @@
-//! Settles a Paxos write that has ended in doubt, by the key's `receipts`.
+//! Settles a Paxos write that has ended in doubt, by the key's `receipts`, or else by the write's ballot.
+//!
+//! A delete has no receipt, but its tombstone has its ballot as a dot. So it has taken effect if the next round finds that
+//! version (rule G4). The key's context proves nothing: replicas with equal versions may have different contexts, and a round
+//! reads only one of them. Nor does the ballot of a conditional accept, which another node may have taken too.
 //!
 //! Invariant: commands whose write is in doubt stay together, and end with the replies of the one write that took
 //! effect, or with INDOUBT.
@@ -8,12 +12,13 @@ use std::collections::VecDeque;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_object::value::{Outcome, Receipt, Receipts};
-use annulus_object::{Clock, Fullness};
+use annulus_object::{Actor, Clock, Dot, Fullness};
 
 use super::proposer_ids::WriteId;
 use super::request::ReplyBytes;
 use super::task::Task;
 use crate::bugs;
+use crate::commands::read_object::ReadObject;
 use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -54,7 +59,21 @@ impl Sent {
 #[derive(Debug)]
 struct Attempt {
     receipt: Receipt,
+    /// The ballot that a majority has promised to its round.
+    ballot: Option<Clock>,
     replies: Vec<(ReplyBytes, Events)>,
+}
+
+impl Attempt {
+    fn outcome(&self, receipts: &Receipts, object: &ReadObject<'_>) -> Outcome {
+        let is_own = |dot: Dot| {
+            dot.actor == Actor::CLAIMS && (Some(dot.clock) == self.ballot || bugs::ANY_BALLOT_CONFIRMS_WRITE.is_on())
+        };
+        match receipts.outcome(&self.receipt) {
+            Outcome::Unknown if object.siblings().any(|version| is_own(version.dot)) => Outcome::Applied,
+            by_receipt => by_receipt,
+        }
+    }
 }
 
 /// The writes of some tasks that ended in doubt.
@@ -69,9 +88,9 @@ pub(super) struct Doubt {
 }
 
 impl Doubt {
-    /// Decides by the key's receipts. If a write was applied, the tasks get its replies.
-    fn settle(&self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> Outcome {
-        let with = |outcome| self.attempts.iter().find(|attempt| receipts.outcome(&attempt.receipt) == outcome);
+    /// Decides by a majority's object and its receipts. If a write was applied, the tasks get its replies.
+    fn settle(&self, receipts: &Receipts, object: &ReadObject<'_>, tasks: &mut VecDeque<Task>, now_us: u64) -> Outcome {
+        let with = |outcome| self.attempts.iter().find(|attempt| attempt.outcome(receipts, object) == outcome);
         let mut applied = with(Outcome::Applied);
         if mutated(Mutation::RetryIgnoresReceipt) {
             applied = None;
@@ -100,6 +119,8 @@ pub(super) struct Settlement {
     /// One of them has taken effect, so the tasks do not run again.
     has_applied: bool,
     sent: Sent,
+    /// The ballot of that write, if it has had a prepare phase.
+    ballot: Option<Clock>,
     /// The fullness at which the tasks have run, if they have.
     fullness: Option<Fullness>,
     /// The identity of their additions to a hash or a set with versions.
@@ -131,9 +152,20 @@ impl Settlement {
         self.sent = sent;
     }
 
-    /// Returns whether the key's receipts tell the outcome of the earlier writes.
-    pub(super) fn try_settle(&mut self, receipts: &Receipts, tasks: &mut VecDeque<Task>, now_us: u64) -> bool {
-        let outcome = self.doubt.as_ref().expect("a write is in doubt").settle(receipts, tasks, now_us);
+    #[inline]
+    pub(super) fn set_ballot(&mut self, ballot: Option<Clock>) {
+        self.ballot = ballot;
+    }
+
+    /// Returns whether a majority's object and its receipts tell the outcome of the earlier writes.
+    pub(super) fn try_settle(
+        &mut self,
+        receipts: &Receipts,
+        object: &ReadObject<'_>,
+        tasks: &mut VecDeque<Task>,
+        now_us: u64,
+    ) -> bool {
+        let outcome = self.doubt.as_ref().expect("a write is in doubt").settle(receipts, object, tasks, now_us);
         self.has_applied = outcome == Outcome::Applied;
         outcome != Outcome::Unknown
     }
@@ -171,7 +203,7 @@ impl Settlement {
         if let (Some((receipt, _)), Failure::InDoubt) = (self.sent.receipt(), failure) {
             core.counts.add(Metric::WritesRechecked, 1);
             let replies = tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect();
-            doubt.attempts.push(Attempt { receipt, replies });
+            doubt.attempts.push(Attempt { receipt, ballot: self.ballot, replies });
             doubt.fullness = doubt.fullness.min(self.fullness);
         }
         doubt

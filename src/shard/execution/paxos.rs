@@ -432,7 +432,7 @@ impl<D: Disk> Execution<D> {
         }
         if round.is_in_doubt() {
             let receipts = receipts_of(self.engine(), core, partition, &object);
-            if !round.settlement.try_settle(&receipts, &mut round.tasks, core.now_us()) {
+            if !round.settlement.try_settle(&receipts, &object, &mut round.tasks, core.now_us()) {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);
             }

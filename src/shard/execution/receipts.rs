@@ -11,7 +11,7 @@
 //!
 //! A string gets receipts only where a doubt is likely: in a round with a prepare phase, and while other nodes write the
 //! key. Any other write, a delete too, ends the key's history. It can run again if the next round finds the key
-//! unchanged, or finds receipts that go back to the version which the write has read.
+//! unchanged, or finds receipts that go back to the version which the write has read. `doubt` also knows it by its ballot.
 //!
 //! Invariant: a change of a key either adds its receipt, or drops all receipts.
 

@@ -11,7 +11,7 @@ use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::{Disk, Engine};
-use annulus_object::{Actor, Fullness};
+use annulus_object::{Actor, Clock, Fullness};
 use annulus_replica_store::LoadedBytes;
 
 use super::suspects::SuspectReporter;
@@ -97,6 +97,11 @@ impl Replication {
     /// The fullness of the quorum that has answered a prepare.
     pub(super) fn fullness_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Fullness> {
         self.shard.fullness_of_round(prepare, hash)
+    }
+
+    /// The ballot that a prepare has won, if this node knows it.
+    pub(super) fn ballot_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Clock> {
+        self.shard.ballot_of_round(prepare, hash)
     }
 
     /// Takes back the result of `Execution::read_if_free`.

@@ -79,6 +79,8 @@ pub enum Feature {
     StringReceipts,
     /// A forwarded SET names the dots that it may get, so that its sender can settle a doubt (rule S29).
     DotRanges,
+    /// A proposer tells the sender of a forwarded round its ballot, by which that node can settle a doubt (rule G4).
+    BallotReports,
 }
 
 impl Feature {
@@ -116,7 +118,8 @@ impl Feature {
             | Self::Cuts
             | Self::ExpiryIds
             | Self::StringReceipts
-            | Self::DotRanges => 11,
+            | Self::DotRanges
+            | Self::BallotReports => 11,
         }
     }
 }

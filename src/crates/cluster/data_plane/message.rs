@@ -418,6 +418,7 @@ pub enum ForwardOutcome<'a> {
     /// Not a result yet: the object of a cart's write, whose acknowledgement follows. Since version 10.
     Object(&'a [u8]),
     /// The result of a prepare, if its receiver promises the ballot and has the object's versions. Since version 10.
+    /// Since version 11 a ballot with the actor of Paxos writes has its quorum already, and its receiver promises nothing.
     Prepared {
         /// The ballot, which the sender has promised.
         ballot: Dot,

@@ -127,6 +127,7 @@ pub(crate) struct Proposer {
     late_us: u64,
     /// The timeouts include the extensions of the key's lease up to this time.
     extended_to_us: u64,
+    /// Its ballot. A forwarded round has one once its proposer has reported it.
     ballot: Option<Dot>,
     /// The ballot has to be above this.
     above: Clock,
@@ -537,7 +538,7 @@ impl Proposer {
             if self.is_unanimous {
                 found = without_purged(found, context.store.floor(self.partition), |dot| self.resolver.began_with(dot));
             }
-            if let (Asked::Piggybacked, Some(ballot)) = (self.asked, self.ballot) {
+            if let Some(ballot) = self.reported_ballot(context) {
                 let prepared = ForwardOutcome::Prepared { ballot, reach, object: &found };
                 context.answer_forward(self.origin, self.partition, prepared);
             } else {

@@ -138,6 +138,8 @@ impl<D: Disk> Execution<D> {
         let mut sent = if write_set.change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.only_runs_commands() {
             sent = add_receipt(self.engine(), core, partition, object, write_set, round.is_conditional);
+            let ballot = round.prepare.and_then(|prepare| self.replication.ballot_of_round(prepare, round.hash));
+            round.settlement.set_ballot(ballot);
         } else if round.mode == CommitMode::Paxos {
             if !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
                 copy_for_receipt(write_set, object);

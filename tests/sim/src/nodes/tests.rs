@@ -2,6 +2,7 @@
 
 mod additions;
 mod aimed;
+mod ballots;
 mod blocking;
 mod cart_expiry;
 mod cart_totals;

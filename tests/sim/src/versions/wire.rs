@@ -15,7 +15,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, ForwardOutcome, Message, Refusal, Unverified, WriteOutcome,
 };
-use annulus_object::{Clock, Database, ObjectView, Write, value};
+use annulus_object::{Actor, Clock, Database, ObjectView, Write, value};
 
 use crate::checkers::{Promise, Violation};
 
@@ -48,6 +48,7 @@ const NUMBERED_SETTINGS: u32 = 11;
 const WRITE_BATCHES: u32 = 11;
 const STRING_RECEIPTS: u32 = 11;
 const DOT_RANGES: u32 = 11;
+const BALLOT_REPORTS: u32 = 11;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -113,6 +114,7 @@ fn of_message(message: &Message<'_>) -> u32 {
             ForwardOutcome::Full(_) | ForwardOutcome::Failed(Failure::OutOfMemory | Failure::DiskFull) => FULLNESS,
             ForwardOutcome::Written { .. } | ForwardOutcome::Failed(_) | ForwardOutcome::NotCarriedOut(_) => FIRST,
             ForwardOutcome::Object(_) => WRITTEN_OBJECTS,
+            ForwardOutcome::Prepared { ballot, .. } if ballot.actor == Actor::CLAIMS => BALLOT_REPORTS,
             ForwardOutcome::Prepared { .. } => PIGGYBACKED_PREPARES,
             ForwardOutcome::Found { object, .. } => of_object(object),
             ForwardOutcome::WrittenBeside { .. } | ForwardOutcome::Queued => CONFLICT_REPORTS,

@@ -266,6 +266,12 @@ impl Requests {
         self.proposers.get(id)?.fullness
     }
 
+    /// The ballot that the requester's round has prepared.
+    pub(crate) fn ballot_of_round(&mut self, requester: Origin, hash: u128) -> Option<Clock> {
+        let id = self.head_of_queue(hash, requester)?;
+        self.proposers.get(id)?.held_ballot()
+    }
+
     fn head_of_queue(&mut self, hash: u128, requester: Origin) -> Option<Handle> {
         let id = self.queue.ahead(queue_of(hash))?;
         self.proposers.get(id).is_some_and(|proposer| proposer.is_of(requester)).then_some(id)

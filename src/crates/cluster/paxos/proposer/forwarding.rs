@@ -4,14 +4,16 @@
 
 use annulus_object::{Actor, Clock, Dot, ObjectView};
 
+use super::thrifty::Asked;
 use super::{Phase, Proposer, deadline_ms};
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::Quorum;
-use crate::data_plane::event_context::EventContext;
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
 use crate::paxos::acceptor::{acceptors, quorum_size};
@@ -74,6 +76,7 @@ impl Proposer {
     pub(super) fn pass_on(&mut self, context: &mut EventContext<'_>, id: Handle, first: NodeId) {
         self.phase = Phase::Asking;
         self.awaits_store = false;
+        self.ballot = None;
         self.waiting.clear();
         self.waiting.push(first);
         self.forwarded_us = context.now.steady_us;
@@ -99,6 +102,28 @@ impl Proposer {
         let queue_us = QUEUE_TIMEOUTS * context.common.limits.reroute_after_us;
         self.late_us = context.now.steady_us + context.forward_timeout_us(acceptor, Timing::Read) + queue_us;
         self.wake_us = self.deadline_us.min(self.late_us);
+    }
+
+    /// The ballot that the sender of a prepared round is told. One that needs no promise of the sender goes as the dot that
+    /// the round's write will have.
+    pub(super) fn reported_ballot(&self, context: &EventContext<'_>) -> Option<Dot> {
+        let Origin::Forward { from, .. } = self.origin else { return None };
+        let ballot = self.ballot?;
+        if self.asked == Asked::Piggybacked {
+            return Some(ballot);
+        }
+        context.routes.supports_with(from, Feature::BallotReports).then(|| Dot::new(ballot.clock, Actor::CLAIMS))
+    }
+
+    /// Gives the client the object that the proposer's quorum has returned.
+    fn on_found(&mut self, context: &mut EventContext<'_>, object: &[u8], reach: Reach) {
+        if reach == Reach::Owners
+            && let Some(only) = ObjectView::check(object).ok().and_then(ObjectView::only_sibling)
+        {
+            self.learn_commit(context, only.dot);
+        }
+        context.answer_found((self.origin, self.partition), object, reach);
+        self.hold(context, object.len());
     }
 
     /// Remembers that a version is committed, so that this node's next transaction can read it from its own copy.
@@ -138,14 +163,10 @@ impl Proposer {
         }
         let reply_to = (self.origin, self.partition);
         match (self.phase, *outcome) {
-            (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
-                if reach == Reach::Owners
-                    && let Some(only) = ObjectView::check(object).ok().and_then(ObjectView::only_sibling)
-                {
-                    self.learn_commit(context, only.dot);
-                }
-                context.answer_found(reply_to, object, reach);
-                self.hold(context, object.len());
+            (Phase::Asking, ForwardOutcome::Found { reach, object }) => self.on_found(context, object, reach),
+            (Phase::Asking, ForwardOutcome::Prepared { ballot, reach, object }) if ballot.actor == Actor::CLAIMS => {
+                self.ballot = Some(ballot);
+                self.on_found(context, object, reach);
             }
             (Phase::Asking, ForwardOutcome::Prepared { ballot, reach, object }) => {
                 self.on_prepared(context, id, (ballot, mark), object, reach)

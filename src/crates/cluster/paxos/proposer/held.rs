@@ -2,6 +2,8 @@
 //!
 //! Invariant: a round that is known to have lost its lease or its promises sends no write, so its client may retry.
 
+use annulus_object::Clock;
+
 use super::{Phase, Proposer, deadline_ms};
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
@@ -74,6 +76,11 @@ impl Proposer {
         }
         self.follow_lease(context);
         context.now.steady_us < self.wake_us
+    }
+
+    /// The clock of the dot that its write will have, if the round is prepared and this node knows its ballot.
+    pub(crate) fn held_ballot(&self) -> Option<Clock> {
+        if self.phase == Phase::Held { self.ballot.map(|ballot| ballot.clock) } else { None }
     }
 
     /// Whether a write is this round's, and not a late one of its sender's previous round. In every version the request id

@@ -166,6 +166,7 @@ impl Proposer {
             if reach == Reach::Owners || !is_recent(context, object, ballot) {
                 self.grant = Some(Grant { ballot, mark, extended_until_us: None, queued_at: self.through, base: None });
             }
+            self.ballot = Some(ballot);
             context.answer_found((self.origin, self.partition), object, reach);
             return self.hold(context, object.len());
         }

@@ -83,10 +83,10 @@ impl Lease {
 }
 
 impl Operation {
-    /// Whether a node that reaches a majority can always settle its doubt. A delete leaves no receipt, and another client may
-    /// have replaced the SET of a shared key.
+    /// Whether a node that reaches a majority can always settle its doubt. Another client may have replaced the SET or the
+    /// delete of a shared key.
     pub(super) fn can_be_settled(self) -> bool {
-        !matches!(self, Self::Set(_) | Self::Take(_) | Self::Own(_, _, LeaseWrite::Take))
+        !matches!(self, Self::Set(_) | Self::Take(_))
     }
 
     pub(super) fn command(self) -> String {
