@@ -327,7 +327,8 @@ fn a_command_that_a_dead_replica_may_have_is_in_doubt() {
     assert_holds_but_for(&["uncertain-proposal-repeated"], || {
         let (mut world, client) = with_lost_yes();
         world.set_up(1, false);
-        world.wait(600);
+        // The other replica is asked again for one lease of 400 ms.
+        world.wait(450);
         world.told[&client] == ClientReply::Failed(Failure::InDoubt)
     });
 }
