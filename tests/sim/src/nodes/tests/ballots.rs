@@ -81,7 +81,7 @@ fn a_lost_delete_runs_again() {
 /// Under last-writer-wins the SET discards the tombstone, and only one of the replicas that are left has ever known it.
 #[test]
 fn a_committed_delete_spares_a_set_whose_coordinator_has_missed_it() {
-    for policy in ["w 2", "conflicts lww"] {
+    for (policy, expected) in [("w 2", "$3 old"), ("conflicts lww", "-INDOUBT")] {
         let mut delete = Delete::prepared(policy);
         let Delete { proposer, other_replica, outsider, .. } = delete;
         delete.world.deliver_held();
@@ -89,7 +89,7 @@ fn a_committed_delete_spares_a_set_whose_coordinator_has_missed_it() {
         delete.world.run_for(STEP);
         assert_eq!(delete.ask_beside("SET cart:k later"), "+OK");
         let reply = delete.reply_after_crash();
-        assert!(reply == bulk("old") || reply.starts_with("-INDOUBT"), "{reply} with {policy}");
+        assert!(reply.starts_with(expected), "{reply} with {policy}");
         assert_eq!(delete.final_value(), bulk("later"), "with {policy}");
     }
 }
