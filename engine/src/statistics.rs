@@ -160,7 +160,7 @@ pub struct Statistics {
 pub struct PartitionStatus {
     /// Its number.
     pub partition: u16,
-    /// Its durable keys.
+    /// Its durable keys. Pages and emptied collections are no keys.
     pub keys: u64,
     /// Deleted or expired keys that are not yet purged.
     pub tombstones: u64,
@@ -180,7 +180,7 @@ impl<D: Disk> Engine<D> {
     /// The status of one of this core's partitions. Pending writes are excluded: counting them would scan all of them
     /// for each partition.
     pub fn partition_status(&self, partition: u16) -> PartitionStatus {
-        let keys = if self.flush_all.pending.is_some() { 0 } else { self.keydir.index.live_in(partition) as u64 };
+        let keys = if self.flush_all.pending.is_some() { 0 } else { self.keydir.shown_keys_in(partition) as u64 };
         let set = self.partition_files.set(partition);
         PartitionStatus {
             partition,

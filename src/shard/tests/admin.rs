@@ -61,6 +61,17 @@ fn status_of_the_node_and_of_every_core() {
 }
 
 #[test]
+fn the_pages_of_a_collection_are_no_keys_of_its_partition() {
+    let mut cluster = Cluster::new(1, 1 << 20);
+    let client = cluster.connect(0);
+    let fields: String = (0..2_000).map(|field| format!(" field-{field} {field:060}")).collect();
+    cluster.expect(client, &format!("HSET large{fields}"), &[":2000|"]);
+    let reply = cluster.ask(client, "DYN.ADMIN PARTITIONS").remove(0);
+    let keys: u32 = values(&reply, "keys").iter().map(|keys| keys[1..].parse::<u32>().unwrap()).sum();
+    assert_eq!(keys, 1);
+}
+
+#[test]
 fn partitions_in_order_from_their_cores() {
     let (mut cluster, clients) = filled();
     for client in clients {
