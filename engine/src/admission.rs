@@ -36,7 +36,7 @@ const TARGET_MARGIN_US: u64 = 500;
 const BUSY_WAITS_MIN: u64 = 5;
 /// After this many idle periods the core has no clients.
 const IDLE_PERIODS: u32 = 10;
-/// The longest rest after a step. A long step has pauses of its own: see [`Disk::set_gentle`].
+/// The longest rest after a step. The disk may spread out a long step: see [`Disk::set_demand`].
 const REST_US_MAX: u64 = 250_000;
 /// Earlier periods may excuse this many slow waits. One slow commit among the 30 of a period says little about the p99.
 const EXCUSED_MAX: u64 = 3;
@@ -160,6 +160,11 @@ impl Admission {
 
     pub(crate) fn share(&self) -> u64 {
         self.share
+    }
+
+    /// Whether background work pauses for this period.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
     }
 
     /// Whether the core has served clients within the last second.

@@ -26,6 +26,7 @@ mod ingest;
 mod input;
 mod install;
 mod output;
+mod pacing;
 mod placeholders;
 pub(crate) mod policy;
 pub(crate) mod schedule;
@@ -37,7 +38,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use annulus_object::Clock;
 
-use crate::admission::Task;
+use crate::admission::{FULL_SHARE, Task};
 use crate::disk::{Disk, DiskError};
 use crate::engine::Engine;
 use crate::format::sealed_run::FooterBuilder;
@@ -116,6 +117,8 @@ pub(crate) struct Compaction<F> {
     busy: bool,
     /// An ingest error that occurred while a step was in flight.
     refused: Option<TakeError>,
+    /// An estimate of all bytes that it reads and writes.
+    expected_bytes: u64,
     pub(crate) read_bytes: u64,
     /// Total size of the segments from which only single records were read.
     spared_bytes: u64,
@@ -128,6 +131,7 @@ pub(crate) struct Compaction<F> {
 pub(crate) struct Pacing {
     /// The share of time that compaction needs to keep up, whatever the admission controller grants.
     pub(crate) needed_share: u64,
+    credit: pacing::Credit,
     /// The time of the last tick.
     pub(crate) measured_us: u64,
     /// When each instance's last log write began.
@@ -152,7 +156,7 @@ pub(crate) struct Pacing {
     pub(crate) sweeps: bool,
     pub(crate) swept_us: u64,
     pub(crate) dropped_partitions: Option<dropped_partitions::DroppedPartitions>,
-    /// The core has clients, and log and disk have room, so background work takes small steps.
+    /// The core has clients and compaction keeps up, so background work takes small steps.
     pub(crate) is_gentle: bool,
     /// The [`weight`] of the last log write. Clients that write large batches hardly notice longer steps, and
     /// compaction must keep up with them.
@@ -163,6 +167,8 @@ pub(crate) struct Pacing {
     pub(crate) not_before_us: u64,
     /// Backoff after a compaction that freed no space on a full disk. It spares the log flushes that removals need.
     pub(crate) futile_until_us: u64,
+    /// The same after such a log flush. It holds back only other log flushes.
+    pub(crate) futile_flush_until_us: u64,
     /// Compaction is stopped until a restart, or until `suspended_flush` is resumed.
     pub(crate) stopped: bool,
     /// A log flush that could not read live records. It keeps its segments until those are repaired.
@@ -223,17 +229,19 @@ impl<D: Disk> Engine<D> {
         self.config.limits.compaction_step_weight.max(STEP_PER_COMMIT * self.pacing.commit_weight)
     }
 
-    /// Starts the running compaction's next step, if the admission controller allows it.
+    /// Starts the running compaction's next step, if it is paid for or the admission controller allows it.
     pub(crate) fn continue_compaction(&mut self) {
         let Some(mut job) = self.compaction.take() else { return };
         let takes_files =
             job.stage == CompactionStage::Releasing && matches!(job.input, CompactionInput::Partitions { .. });
         let waits_for_snapshot = takes_files && self.snapshots.needs_files();
         let is_held = job.busy || self.pacing.paused || waits_for_snapshot;
-        if is_held || !self.admission.admits(Task::Compaction, self.pacing.needed_share, self.now_us) {
+        let needed_share = if self.is_step_paid() { FULL_SHARE } else { self.pacing.needed_share };
+        if is_held || !self.admission.admits(Task::Compaction, needed_share, self.now_us) {
             self.compaction = Some(job);
             return;
         }
+        let io_before = job.io_bytes();
         let step = match job.stage {
             CompactionStage::Searching => Some(self.search_step(&mut job)),
             CompactionStage::Reading => Some(self.read_step(&mut job)),
@@ -248,6 +256,7 @@ impl<D: Disk> Engine<D> {
         };
         if let Some(step) = step {
             job.busy = true;
+            self.pacing.credit.spend(job.io_bytes() - io_before);
             self.queue_work(WorkKind::Compact(step));
             if job.input == CompactionInput::Received && job.stage == CompactionStage::Reading {
                 // Copy the next batch while the disk writes the previous one.

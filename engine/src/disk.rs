@@ -90,6 +90,20 @@ pub struct Space {
     pub available_bytes: u64,
 }
 
+/// What a core's background work needs of the disk, which the clients of all cores share.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackgroundDemand {
+    /// The core has served clients within the last second.
+    pub has_clients: bool,
+    /// The core has clients and its background work keeps up, so that work takes small steps.
+    pub is_gentle: bool,
+    /// Writers wait for the work, disk space is short, or the node stops. Nothing should hold the work back.
+    pub is_urgent: bool,
+    /// The bytes that should have been read or written by now.
+    pub overdue_bytes: u64,
+}
+
 /// A data directory.
 pub trait Disk: Clone + 'static {
     /// Its open files.
@@ -121,6 +135,10 @@ pub trait Disk: Clone + 'static {
     async fn sync_many(&self, files: Vec<Self::File>) -> Result<(), DiskError>;
     /// Sets whether background I/O may be slowed down to reduce the latency of client I/O.
     fn set_gentle(&self, _is_gentle: bool) {}
+    /// Tells the disk at every tick how much it may slow down background I/O.
+    fn set_demand(&self, demand: BackgroundDemand) {
+        self.set_gentle(demand.is_gentle);
+    }
     /// Space of its file system.
     fn space(&self) -> Result<Space, DiskError>;
 }

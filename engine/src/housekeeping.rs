@@ -14,7 +14,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
-use crate::log::instance::LARGE;
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
 use crate::removals::RemovalCause;
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
@@ -110,7 +110,7 @@ impl<D: Disk> Engine<D> {
         self.renew_reserve();
         for instance in 0..self.wal.instances.len() {
             self.wal.advance_tail(instance);
-            if self.wal.instances[instance].wants_segment(&self.wal.segments) {
+            if self.needs_spare_segment(instance) {
                 self.want_segment(instance);
             }
         }
@@ -227,7 +227,10 @@ impl<D: Disk> Engine<D> {
                 self.set_disk_level(level);
             }
         }
-        (0..self.wal.instances.len()).for_each(|instance| self.trim_spares(instance));
+        [SMALL, LARGE].into_iter().for_each(|instance| self.trim_spares(instance));
+        if self.lacks_kept_segment() && !self.closing {
+            self.want_segment(usize::from(SMALL));
+        }
     }
 
     fn set_disk_level(&mut self, level: DiskLevel) {
@@ -238,15 +241,17 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Deletes a spare segment that exceeds the log's budget, but only while the log is idle: segments created for a
-    /// burst stay while the burst lasts.
-    fn trim_spares(&mut self, instance: usize) {
+    /// Deletes a spare segment that exceeds the log's budget or that a filling disk needs, but only while the log is idle:
+    /// segments created for a burst stay while the burst lasts.
+    fn trim_spares(&mut self, instance: u8) {
         let is_busy = self.pacing.write_rate > self.config.limits.compaction_rate_min / QUIET_SHARE;
-        let has_many = self.wal.instances[instance].spares.len() > self.config.limits.spare_segments;
-        if is_busy || !has_many || self.log_takes_at_most(instance, 1_000) {
+        let has_many = self.wal.instances[usize::from(instance)].spares.len() > self.config.limits.spare_segments;
+        let kept_bytes = self.log_budget(instance).max(self.config.kept_log_bytes(instance));
+        let is_kept = self.wal.allocated_bytes(instance) <= kept_bytes && !self.disk_state.is_space_short();
+        if is_busy || !has_many || is_kept {
             return;
         }
-        let file = self.wal.instances[instance].spares.pop_back().expect("there are many");
+        let file = self.wal.instances[usize::from(instance)].spares.pop_back().expect("there are many");
         let segment = self.wal.segments.remove(file);
         assert!(segment.state == SegmentState::Spare && segment.live == 0, "nothing counts in a spare segment");
         self.counts.segments_removed += 1;

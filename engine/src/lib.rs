@@ -57,7 +57,7 @@ pub use compat::*;
 pub use config::{Config, Durability, layout_directory, log_directory};
 pub use cut::{CutId, Cuts, KeyAtCut, ViewLost};
 pub use disk::buffer::AlignedBuffer;
-pub use disk::{Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
+pub use disk::{BackgroundDemand, Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
 pub use engine::{Engine, Event, Key, keyed_hash};
 pub use error::{Error, ReadError, Refusal};
 pub use format::record::RecordRef;

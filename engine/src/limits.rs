@@ -124,7 +124,7 @@ impl Limits {
         hint_age_ms: 60_000,
         low_every_ms: 10_000,
         spare_segments: 3,
-        // The log stays below this, because write throttling is at its maximum at 1.5 times the budget.
+        // The log stays below this, because writers wait at 1.5 times the budget.
         log_kept_per_mille: 2_000,
         compaction_read_bytes: 256 << 10,
         compaction_step_weight: 96,

@@ -1,6 +1,7 @@
 //! The write-ahead log and its segment files.
 
 pub(crate) mod instance;
+mod preallocation;
 pub(crate) mod segments;
 
 use annulus_object::Clock;
@@ -20,6 +21,8 @@ pub(crate) struct WriteAheadLog<F> {
     pub(crate) identity: SegmentIdentity,
     /// Per instance: whether a segment is being preallocated.
     pub(crate) preparing: [bool; 2],
+    /// The log of small records gets all its segments in advance.
+    is_preallocated: bool,
     pub(crate) next_segment_number: u32,
     /// Per instance: the newest commit that is written without waiting for the interval.
     pub(crate) hurried: [Option<Commit>; 2],
@@ -45,6 +48,7 @@ impl<F: File> WriteAheadLog<F> {
             sequence: 0,
             identity,
             preparing: [false; 2],
+            is_preallocated: false,
             hurried: [None; 2],
             last_records_us: [None; 2],
             atomic: AtomicFrames::default(),
@@ -60,6 +64,12 @@ impl<F: File> WriteAheadLog<F> {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.instances.iter().map(LogInstance::memory_bytes).sum()
+    }
+
+    /// The bytes of all segments of an instance, spare ones too.
+    pub(crate) fn allocated_bytes(&self, instance: u8) -> u64 {
+        let log = &self.instances[usize::from(instance)];
+        log.bytes_in_use(&self.segments) + log.idle_bytes(&self.segments)
     }
 
     /// Whether the commit of a pending write has yet to become durable.

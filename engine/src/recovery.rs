@@ -200,7 +200,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    async fn prepare_now(&mut self, instance: u8) -> Result<(), Error> {
+    pub(crate) async fn prepare_now(&mut self, instance: u8) -> Result<(), Error> {
         let path = self.wal.next_segment_path(&self.config.directory(), usize::from(instance));
         let bytes = self.config.segment_bytes(instance);
         let disk = self.disk.clone();

@@ -391,7 +391,7 @@ impl<D: Disk> Engine<D> {
             instance = self.reserve_room(instance, bytes, value, check)?;
         }
         let log = &self.wal.instances[usize::from(instance)];
-        if !log.has_room(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
+        if !log.admits(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }
@@ -550,7 +550,7 @@ impl<D: Disk> Engine<D> {
             ceiling,
         );
         self.extend_reserve();
-        if self.wal.instances[instance].wants_segment(&self.wal.segments) {
+        if self.needs_spare_segment(instance) {
             self.want_segment(instance);
         }
         write

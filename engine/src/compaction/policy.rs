@@ -1,50 +1,49 @@
-//! Compaction policy: pure functions that choose the next input, its urgency, and the back-pressure on writers.
+//! Compaction policy: pure functions that choose the next input, its pace, and the back-pressure on writers.
 //!
 //! Log flushes bound the log. Partitions are compacted once space amplification exceeds a limit, greedily by share of
 //! garbage. Under a uniform load about half of the bytes read are then garbage, and the files stay below 1.55 times the
 //! live bytes.
 //!
-//! Invariant: no writer is blocked for good; delays are bounded and grow with the cube of the log's excess over its
-//! budget.
+//! Invariant: delays are bounded, and grow with the cube of the log's excess over its budget.
 
 use crate::admission::FULL_SHARE;
 
 /// The log counts for at most this many thousandths of the live bytes.
 const LOG_PER_MILLE: u64 = 220;
-/// The share of time that compaction needs rises from none to all between these values, in thousandths: of space
-/// amplification, and of the log's budget.
+/// The share of time that compaction needs rises from none to all between these space amplifications, in thousandths.
 const SPACE_BEHIND_PER_MILLE: (u64, u64) = (1_470, 1_550);
-const LOG_BEHIND_PER_MILLE: (u64, u64) = (750, 950);
-/// A log flush begins when this share of the log's budget is sealed. The next constant is the share that it takes.
-const FLUSH_BEGINS_PER_CENT: u64 = 70;
-const FLUSH_TAKES_PER_CENT: u64 = 50;
 /// Bytes of partition files compacted per flushed byte, while both kinds of work are due.
 pub(crate) const COMPACTED_PER_FLUSHED: u64 = 3;
 /// The maximum delay of a log write.
 const WRITE_DELAY_US_MAX: u64 = 100_000;
-/// Compaction is urgent if the log has room for fewer seconds of writes.
-const URGENT_ROOM_S: u64 = 1;
 
 /// One instance of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogState {
     /// Bytes of its sealed segments.
     pub(crate) sealed_bytes: u64,
+    /// Bytes written to those and to the active segment.
+    pub(crate) written_bytes: u64,
     /// Bytes of one segment.
     pub(crate) segment_bytes: u64,
     /// The log's size budget.
     pub(crate) budget_bytes: u64,
     /// Flush now: space is short, or other work waits for the flush.
     pub(crate) hurry: bool,
+    /// A random number, which stays the same until the next flush.
+    pub(crate) jitter: u64,
 }
 
 /// The maximum number of oldest segments to flush now, if a flush is due. With `hurry` it is all of them: each
 /// partition costs some blocks however little it gets, so a small flush might free no space.
+///
+/// A flush takes half of the budget, and begins at a random point between half and three quarters of it. Replicas log
+/// the same bytes, so with a fixed point they would all flush at once, and a quorum could not avoid the busy disk.
 pub(crate) fn segments_to_flush(log: LogState) -> Option<usize> {
-    let begins = (log.budget_bytes * FLUSH_BEGINS_PER_CENT / 100).max(log.segment_bytes);
-    let is_due = log.sealed_bytes >= begins || (log.hurry && log.sealed_bytes > 0);
-    let takes = log.budget_bytes * FLUSH_TAKES_PER_CENT / 100;
-    let takes = (takes.max(if log.hurry { log.sealed_bytes } else { 0 }) / log.segment_bytes).max(1);
+    let half = log.budget_bytes / 2;
+    let begins = half + log.jitter % (log.budget_bytes / 4).max(1);
+    let is_due = log.sealed_bytes > 0 && (log.written_bytes > begins || log.hurry);
+    let takes = (half.max(if log.hurry { log.sealed_bytes } else { 0 }) / log.segment_bytes).max(1);
     is_due.then(|| usize::try_from(takes).expect("a log has few segments"))
 }
 
@@ -74,20 +73,10 @@ pub(crate) fn is_wasteful(space: SpaceUsage, space_per_mille: u64) -> bool {
     per_mille(space.file_bytes, space.live_bytes) > limit
 }
 
-/// Whether log or disk are nearly full, so that compaction runs at full speed. The log grows by `write_rate` bytes a
-/// second, and has `room` bytes before writers wait.
-pub(crate) fn is_urgent(write_rate: u64, room: u64, space: SpaceUsage) -> bool {
-    write_rate >= room / URGENT_ROOM_S || space.hurry
-}
-
-/// The share of time that compaction needs so that it does not become urgent. `logs` has the bytes and the budget of
-/// each log instance; `space` is given while partitions are compacted.
-pub(crate) fn needed_share(logs: [(u64, u64); 2], space: Option<SpaceUsage>) -> u64 {
-    let ramp = |value: u64, (from, to): (u64, u64)| (value.clamp(from, to) - from) * FULL_SHARE / (to - from);
-    let for_space = space.map_or(0, |it| ramp(per_mille(it.file_bytes, it.live_bytes), SPACE_BEHIND_PER_MILLE));
-    logs.into_iter()
-        .map(|(bytes, budget)| ramp(per_mille(bytes, budget), LOG_BEHIND_PER_MILLE))
-        .fold(for_space, u64::max)
+/// The share of time that a partition compaction needs to keep space amplification within its limit.
+pub(crate) fn needed_share(space: SpaceUsage) -> u64 {
+    let (from, to) = SPACE_BEHIND_PER_MILLE;
+    (per_mille(space.file_bytes, space.live_bytes).clamp(from, to) - from) * FULL_SHARE / (to - from)
 }
 
 /// One partition's files.
@@ -144,23 +133,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_log_or_disk_is_urgent() {
-        let space = SpaceUsage::new((0, 0), 0, false);
-        assert!(!is_urgent(5 << 20, 64 << 20, space) && !is_urgent(0, 64 << 20, space));
-        assert!(is_urgent(5 << 20, 4 << 20, space) && is_urgent(0, 0, space));
-        assert!(is_urgent(5 << 20, 64 << 20, SpaceUsage { hurry: true, ..space }));
-    }
-
-    #[test]
-    fn log_flushes_begin_in_time_and_take_half() {
-        let log = LogState { sealed_bytes: 0, segment_bytes: 16, budget_bytes: 128, hurry: false };
-        assert_eq!(segments_to_flush(log), None);
-        assert_eq!(segments_to_flush(LogState { sealed_bytes: 80, ..log }), None);
-        assert_eq!(segments_to_flush(LogState { sealed_bytes: 96, ..log }), Some(4));
-        assert_eq!(segments_to_flush(LogState { sealed_bytes: 16, hurry: true, ..log }), Some(4));
-        assert_eq!(segments_to_flush(LogState { sealed_bytes: 256, hurry: true, ..log }), Some(16));
-        let large = LogState { sealed_bytes: 64, segment_bytes: 64, budget_bytes: 32, hurry: false };
-        assert_eq!(segments_to_flush(large), Some(1));
+    fn log_flushes_begin_between_half_and_three_quarters_and_take_half() {
+        let flushed = |written_bytes: u64, jitter, hurry| {
+            let sealed_bytes = written_bytes / 16 * 16;
+            segments_to_flush(LogState {
+                sealed_bytes,
+                written_bytes,
+                segment_bytes: 16,
+                budget_bytes: 128,
+                hurry,
+                jitter,
+            })
+        };
+        assert_eq!([0, 64, 65].map(|bytes| flushed(bytes, 0, false)), [None, None, Some(4)]);
+        assert_eq!([95, 96].map(|bytes| flushed(bytes, u64::MAX, false)), [None, Some(4)]);
+        assert_eq!([15, 16, 256].map(|bytes| flushed(bytes, 0, true)), [None, Some(4), Some(16)]);
     }
 
     #[test]
@@ -196,12 +183,8 @@ mod tests {
     #[test]
     fn the_needed_share_grows_with_the_backlog() {
         let space = SpaceUsage { file_bytes: 140, live_bytes: 100, hurry: false };
-        assert_eq!(
-            [70, 75, 85, 95, 200].map(|log| needed_share([(0, 100), (log, 100)], None)),
-            [0, 0, 500, 1000, 1000]
-        );
-        let wasting = |file_bytes| needed_share([(80, 100), (0, 100)], Some(SpaceUsage { file_bytes, ..space }));
-        assert_eq!([140, 151, 160].map(wasting), [250, 500, 1000]);
+        let wasting = |file_bytes| needed_share(SpaceUsage { file_bytes, ..space });
+        assert_eq!([140, 151, 160].map(wasting), [0, 500, 1000]);
         assert!(is_wasteful(SpaceUsage { file_bytes: 149, ..space }, 1480) && !is_wasteful(space, 1480));
     }
 }

@@ -1,4 +1,4 @@
-//! Schedules and paces compactions, including when disk space is short.
+//! Chooses and begins compactions, including when disk space is short.
 //!
 //! A compaction frees no space until all its output is on disk. Flushing fully live segments writes partition files of
 //! the same size, and would only use up space that later compactions need. Where deletes have left garbage, the input
@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use annulus_base::random::mix;
 use annulus_object::Clock;
 
 use super::input::{InputReader, Layout};
@@ -30,62 +31,9 @@ const LIVE_BYTES_PER_LOG_BYTE: u64 = 20;
 /// A partition is compacted when one in this many of the keys in its files is purged or has a prunable context.
 const PURGED_PARTS: u64 = 4;
 
-/// The least share of time of a log flush or compaction that a transfer waits for, in thousandths.
-const AWAITED_SHARE: u64 = 500;
-
 impl<D: Disk> Engine<D> {
-    /// Measures how far compaction is behind, and begins or continues a compaction.
-    pub(crate) fn pace_compaction(&mut self) {
-        let elapsed = self.now_us.saturating_sub(self.pacing.measured_us);
-        let space = self.space();
-        self.pacing.live_bytes = space.live_bytes;
-        // Only written bytes count. With whole segments, the delay of writers would jump from 1.6 to 12.5 to 42 ms.
-        let written = [SMALL, LARGE].map(|instance| {
-            let (log, segments) = (&self.wal.instances[usize::from(instance)], &self.wal.segments);
-            (log.bytes_in_use(segments) - log.unwritten_bytes(segments), self.log_budget(instance))
-        });
-        if elapsed > 0 {
-            let written = self.counts.bytes_written - self.pacing.log_bytes;
-            let rate_now = u128::from(written) * 1_000_000 / u128::from(elapsed);
-            let rate_now = u64::try_from(rate_now).unwrap_or(u64::MAX);
-            // A moving average over about the last second.
-            self.pacing.write_rate = self.pacing.write_rate - self.pacing.write_rate / 32 + rate_now / 32;
-            self.pacing.log_bytes = self.counts.bytes_written;
-            self.pacing.measured_us = self.now_us;
-        }
-        let delays = written.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
-        let delay = delays.max().expect("there are two instances");
-        self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
-        self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
-        let room = written.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
-        let room = room.fold(self.wal.instances[usize::from(SMALL)].room(&self.wal.segments), u64::min);
-        // Large records get their segments when they need them.
-        let is_pressed = self.closing || self.wal.preparing[usize::from(LARGE)];
-        let is_urgent = is_pressed || policy::is_urgent(self.pacing.write_rate, room, space);
-        self.pacing.needed_share = if is_urgent { FULL_SHARE } else { self.needed_share(written, space) };
-        self.pacing.is_gentle = self.admission.has_clients() && !is_urgent;
-        self.disk.set_gentle(self.pacing.is_gentle);
-        self.maybe_force_log_flush();
-        self.follow_log_tail();
-        self.clean_up_dropped_partitions();
-        self.carry_tails();
-        if self.compaction.is_none() {
-            self.maybe_begin_compaction(space);
-        }
-        self.continue_compaction();
-    }
-
-    /// The share of time that the running compaction needs, to keep up with writes and to make way for transfers.
-    fn needed_share(&self, logs: [(u64, u64); 2], space: SpaceUsage) -> u64 {
-        let input = self.compaction.as_ref().map(|job| &job.input);
-        let frees_space = matches!(input, Some(CompactionInput::Partitions { .. }));
-        let blocks_ingest = self.received.waits() && input.is_some_and(|input| *input != CompactionInput::Received);
-        let least = if blocks_ingest || !self.transfers.waiting.is_empty() { AWAITED_SHARE } else { 0 };
-        policy::needed_share(logs, frees_space.then_some(space)).max(least)
-    }
-
     /// The budget of an instance. It holds at least four segments: those of large records are long.
-    fn log_budget(&self, instance: u8) -> u64 {
+    pub(crate) fn log_budget(&self, instance: u8) -> u64 {
         let Config { hot_log_bytes, hot_log_bytes_max, .. } = self.config;
         let follows = (self.pacing.live_bytes / LIVE_BYTES_PER_LOG_BYTE).min(hot_log_bytes_max);
         hot_log_bytes.max(follows).max(4 * self.config.segment_bytes(instance))
@@ -98,23 +46,17 @@ impl<D: Disk> Engine<D> {
 
     /// Whether an instance's segments, spares included, exceed its budget by little or nothing.
     pub(crate) fn is_log_within_budget(&self, instance: usize) -> bool {
-        self.log_takes_at_most(instance, self.config.limits.log_kept_per_mille) && !self.disk_state.is_space_short()
-    }
-
-    /// Whether all segments of an instance, spare ones too, take no more than this part of its budget.
-    pub(crate) fn log_takes_at_most(&self, instance: usize, per_mille: u64) -> bool {
         let number = u8::try_from(instance).expect("there are two instances");
-        let log = &self.wal.instances[instance];
-        let bytes = log.bytes_in_use(&self.wal.segments) + log.idle_bytes(&self.wal.segments);
-        bytes <= self.log_budget(number) / 1000 * per_mille
+        let most = self.log_budget(number) / 1000 * self.config.limits.log_kept_per_mille;
+        self.wal.allocated_bytes(number) <= most && !self.disk_state.is_space_short()
     }
 
-    fn space(&self) -> SpaceUsage {
+    pub(super) fn space(&self) -> SpaceUsage {
         let files = (self.partition_files.bytes(), self.wal.segments.bytes());
         SpaceUsage::new(files, self.live_bytes(), self.disk_state.is_space_short())
     }
 
-    fn maybe_begin_compaction(&mut self, space: SpaceUsage) {
+    pub(super) fn maybe_begin_compaction(&mut self, space: SpaceUsage) {
         let pacing = &self.pacing;
         let waits = pacing.stopped || pacing.paused || pacing.is_cleaning_up || self.now_us < pacing.not_before_us;
         let settled = self.wal.instances.iter().all(|log| log.flushes_are_durable());
@@ -177,8 +119,19 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Whether a full disk has a partition with so much garbage that its compaction is about to begin.
+    pub(crate) fn can_free_space(&self) -> bool {
+        let garbage_min = Some(self.config.limits.garbage_per_mille_min);
+        self.disk_state.is_space_out()
+            && self.now_us >= self.pacing.futile_until_us
+            && !policy::choose_partitions(self.set_states(), garbage_min, 0).is_empty()
+    }
+
     /// The instance and segment count of a log flush that is due and could release its segments.
     fn log_flush_due(&mut self, instance: u8) -> Option<(u8, usize)> {
+        if self.now_us < self.pacing.futile_flush_until_us {
+            return None;
+        }
         let log = self.log_state(instance);
         let most = policy::segments_to_flush(log)?;
         let is_pressed = log.hurry || log.sealed_bytes >= log.budget_bytes;
@@ -187,7 +140,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Writes an empty frame if the frame that would have persisted the log tail was lost and no other follows.
-    fn carry_tails(&mut self) {
+    pub(super) fn carry_tails(&mut self) {
         if self.failures.read_only || self.failures.awaits_incarnation || self.closing {
             return;
         }
@@ -234,8 +187,13 @@ impl<D: Disk> Engine<D> {
     }
 
     fn log_state(&self, instance: u8) -> LogState {
+        let (log, segments) = (&self.wal.instances[usize::from(instance)], &self.wal.segments);
+        let sealed_bytes = self.flushable_segments(instance).map(|file| segments.get(file).bytes).sum();
+        let core = self.config.actor.node() << 16 | u64::from(self.config.core);
         LogState {
-            sealed_bytes: self.flushable_segments(instance).map(|file| self.wal.segments.get(file).bytes).sum(),
+            sealed_bytes,
+            written_bytes: sealed_bytes + log.active_file().map_or(0, |file| segments.get(file).written),
+            jitter: mix(mix(core) ^ log.log_tail),
             segment_bytes: self.config.segment_bytes(instance),
             budget_bytes: self.log_budget(instance),
             hurry: self.disk_state.is_space_short()
@@ -358,6 +316,7 @@ impl<D: Disk> Engine<D> {
             }
         };
         self.compaction = Some(Box::new(Compaction {
+            expected_bytes: self.expected_bytes(&input),
             input,
             stage,
             search,
@@ -382,6 +341,24 @@ impl<D: Disk> Engine<D> {
         }));
     }
 
+    /// An estimate of the bytes that a compaction of `input` reads and writes. That of an ingest is not known.
+    fn expected_bytes(&self, input: &CompactionInput) -> u64 {
+        match input {
+            CompactionInput::LogFlush { segments, .. } => {
+                let segments = segments.iter().map(|file| self.wal.segments.get(*file));
+                let records: u64 = segments.clone().map(|segment| u64::from(segment.live)).sum();
+                let live = segments.clone().map(|segment| segment.live_bytes()).sum();
+                let runs = records.min(self.partitions.len() as u64);
+                segments.map(|segment| segment.written).sum::<u64>() + estimate(live, runs)
+            }
+            CompactionInput::Partitions { partitions } => {
+                let sets = partitions.iter().map(|partition| self.partition_files.set(*partition));
+                sets.map(|set| set.bytes() + estimate(set.live_bytes(), 1)).sum()
+            }
+            CompactionInput::Received => 0,
+        }
+    }
+
     /// Updates the pacing after a compaction, and logs its result.
     pub(super) fn finish_compaction(&mut self, job: &Compaction<D::File>) {
         assert!(job.readers.is_empty() && job.writers.is_empty(), "all input was read and all runs were adopted");
@@ -401,8 +378,13 @@ impl<D: Disk> Engine<D> {
             && job.written_bytes > (read + job.spared_bytes) / 8 * 7
             && job.input != CompactionInput::Received
         {
-            // This compaction freed almost no space, and the next would not either.
-            self.pacing.futile_until_us = self.now_us + self.config.limits.compaction_retry_us;
+            // This compaction freed almost no space, and the next would not either. But a log flush leaves garbage in
+            // the partition files, whose compaction goes on.
+            let until_us = self.now_us + self.config.limits.compaction_retry_us;
+            match job.input {
+                CompactionInput::LogFlush { .. } => self.pacing.futile_flush_until_us = until_us,
+                _ => self.pacing.futile_until_us = until_us,
+            }
         }
         tracing::debug!(core = self.config.core, input = %job.input, read_bytes = job.read_bytes,
             written_bytes = job.written_bytes, took_ms, "a compaction has ended");

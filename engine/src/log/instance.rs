@@ -43,6 +43,8 @@ pub(crate) struct LogInstance {
     active: Option<Active>,
     waiting: VecDeque<WaitingFrame>,
     waiting_bytes: usize,
+    /// The bytes that may still be written before writers must wait for a log flush.
+    allowance: u64,
     pub(crate) in_flight: Option<InFlightFrame>,
     /// The newest durable frame and its bytes, until its records are indexed. It is in the active segment.
     pub(crate) unentered: Option<(InFlightFrame, AlignedBuffer)>,
@@ -87,7 +89,7 @@ impl SegmentIdentity {
 
 impl LogInstance {
     pub(crate) fn new(instance: u8) -> Self {
-        Self { instance, next_ordinal: 1, ..Self::default() }
+        Self { instance, allowance: u64::MAX, next_ordinal: 1, ..Self::default() }
     }
 
     /// Continues the log after the frames that recovery has accepted.
@@ -110,6 +112,18 @@ impl LogInstance {
         }
         self.waiting.len() < limits.waiting_frames_max
             && (self.waiting.is_empty() || self.waiting_bytes + bytes <= limits.waiting_bytes_max)
+    }
+
+    /// As [`Self::has_room`], for a write that can wait until a full log has been flushed.
+    #[inline(always)]
+    pub(crate) fn admits(&self, bytes: usize, limits: &Limits) -> bool {
+        // Frames may leave half of a segment unused.
+        2 * (self.waiting_bytes as u64) < self.allowance && self.has_room(bytes, limits)
+    }
+
+    /// Sets the bytes that may be written from now on, those of the queued frames included.
+    pub(crate) fn allow(&mut self, bytes: u64) {
+        self.allowance = bytes;
     }
 
     #[inline(always)]
@@ -229,6 +243,7 @@ impl LogInstance {
         assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
         let WaitingFrame { ordinal, mut buffer, zeros, records, min_clock, .. } =
             self.pop_waiting().expect("checked above");
+        self.allowance = self.allowance.saturating_sub(frame_bytes as u64);
         buffer.resize(HEADROOM + frame_bytes);
         let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
         let fields = FrameFields {

@@ -129,8 +129,9 @@ impl<D: Disk> LogScanner<'_, D> {
             assert_eq!(self.wal.segments.get(file).written, 0, "a segment whose frames count is kept");
             let path = self.wal.segments.get(file).path.clone();
             let right_size = self.wal.segments.get(file).bytes == self.config.segment_bytes(instance);
-            let log = &mut self.wal.instances[usize::from(instance)];
-            if right_size && log.spares.len() < self.config.limits.spare_segments {
+            let has_few = self.wal.instances[usize::from(instance)].spares.len() < self.config.limits.spare_segments;
+            let is_kept = self.wal.allocated_bytes(instance) < self.config.kept_log_bytes(instance);
+            if right_size && (has_few || is_kept) {
                 let segment = self.wal.segments.get_mut(file);
                 segment.state = SegmentState::Spare;
                 segment.sequence = 0;

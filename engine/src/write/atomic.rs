@@ -136,7 +136,7 @@ impl<D: Disk> Engine<D> {
         if self.disk_state.is_space_out() {
             self.reserve_room(SMALL, bytes, None, SpaceCheck::Admitted)?;
         }
-        if !self.wal.instances[small].has_room(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
+        if !self.wal.instances[small].admits(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);
         }

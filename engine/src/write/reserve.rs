@@ -84,9 +84,8 @@ impl<D: Disk> Engine<D> {
         if !self.may_prepare_reserve(number) {
             return;
         }
-        let (log, segments) = (&self.wal.instances[number], &self.wal.segments);
         let bytes = self.config.segment_bytes(instance);
-        let has_few = log.bytes_in_use(segments) + log.idle_bytes(segments) < RESERVE_SEGMENTS[number] * bytes;
+        let has_few = self.wal.allocated_bytes(instance) < RESERVE_SEGMENTS[number] * bytes;
         let is_needed = removes && (has_few || !self.can_advance_tail(instance));
         if self.disk_stays_below(DiskLevel::ReadOnly, bytes) && self.can_spare(bytes)
             || is_needed && self.has_flush_space(SMALL, bytes)
@@ -129,9 +128,10 @@ impl<D: Disk> Engine<D> {
         let is_blocked = [SMALL, LARGE].into_iter().any(|other| {
             !self.wal.instances[usize::from(other)].flushes_are_durable() && !self.can_advance_tail(other)
         });
-        let will_flush = || !is_blocked && self.now_us >= self.pacing.not_before_us && self.must_recycle(instance);
-        // A running compaction is that flush, or makes space for it.
-        let is_recycling = || is_released || self.is_compacting() && !log.sealed.is_empty() || will_flush();
+        let may_begin = !is_blocked && self.now_us >= self.pacing.not_before_us;
+        // A compaction that runs or is about to begin is that flush, or makes space for it.
+        let makes_space = || !log.sealed.is_empty() && (self.is_compacting() || may_begin && self.can_free_space());
+        let is_recycling = || is_released || may_begin && self.must_recycle(instance) || makes_space();
         self.wal.preparing[usize::from(instance)]
             || self.may_flush_log() && self.can_advance_tail(instance) && is_recycling()
     }

@@ -23,6 +23,7 @@ mod names;
 mod object_crash_images;
 mod objects;
 mod ordered;
+mod pacing;
 mod partition_damage;
 mod portions;
 mod purge;

@@ -23,7 +23,11 @@ fn filled(seed: u64) -> Node {
     node.cache_bytes = 0;
     node.open(1, None).unwrap();
     let mut random = Random(seed);
-    for step in 0..700u64 {
+    for step in 0..1_000u64 {
+        // The log then hides some records of the files, and is too short for a flush, also after a restart.
+        if step >= 700 && (80 << 10..90 << 10).contains(&node.cores[0].statistics().log_tail_bytes_live) {
+            break;
+        }
         let key = format!("key-{}", random.below(150)).into_bytes();
         let is_delete = random.one_in(9);
         let bytes = if random.one_in(12) { 3000 } else { 300 + random.below(600) as usize };
@@ -111,8 +115,8 @@ fn an_intact_store_is_read_completely_and_found_intact() {
 #[test]
 fn every_flip_of_a_record_is_found_and_tells_what_is_lost() {
     let (mut counted, mut garbage) = (0, 0);
-    for seed in 0..24 {
-        let mut node = filled(seed % 2);
+    for seed in 0..48 {
+        let mut node = filled(seed % 4);
         let mut random = Random(seed + 77);
         let paths = partition_paths(&node);
         let (path, partition) = paths[random.below(paths.len() as u64) as usize].clone();
@@ -295,9 +299,9 @@ fn where_a_start_begins_depends_on_its_time() {
         let mut node = filled(1);
         node.now_ms += later_ms;
         node.kill_and_start();
-        let mut random = Random(0);
         for (path, _) in partition_paths(&node) {
-            node.disk.flip_bit(&path, random.below(BLOCK as u64) as usize, 0);
+            // The first bytes of a file are its header.
+            node.disk.flip_bit(&path, 20, 0);
         }
         scrub(&mut node).places[0].path.clone()
     };
