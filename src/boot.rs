@@ -26,8 +26,9 @@ use annulus_object::Clock;
 use self::check::DataLock;
 use crate::config::{Config, IS_OPTIMISED, QuorumConfig, UNOPTIMISED_WARNING};
 use crate::control::Fatal;
-use crate::env::disk::SharedInventory;
+use crate::env::disk::{SharedInventory, sync_device};
 use crate::env::driver::{Doorbells, Ended, now};
+use crate::env::io_window::IoWindow;
 use crate::env::resident;
 use crate::env::watchdog::Watchdog;
 use crate::limits::CUT_WITHIN;
@@ -194,6 +195,7 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
         meta_file: Arc::clone(&meta_file),
         snapshots: Arc::new(Desk::new(Arc::clone(&node), Arc::clone(&meta_file))),
         inventory: files.inventory(),
+        io_window: Arc::new(io_window(&node)),
         sender,
     };
     let cores = start_cores(&start, &watchdog, base, cores)?;
@@ -386,7 +388,13 @@ struct Start {
     meta_file: SharedMeta,
     snapshots: Arc<Desk>,
     inventory: Option<SharedInventory>,
+    io_window: Arc<IoWindow>,
     sender: Sender<Report>,
+}
+
+fn io_window(node: &Node) -> IoWindow {
+    let data = node.config.data.clone();
+    IoWindow::new(Arc::clone(&node.io_window_bytes), move || sync_device(&data))
 }
 
 fn start_cores(

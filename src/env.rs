@@ -6,6 +6,7 @@ mod cpu_share;
 pub mod disk;
 pub mod driver;
 pub mod helper;
+pub(crate) mod io_window;
 pub(crate) mod resident;
 mod snapshot_disk;
 pub mod stopwatch;

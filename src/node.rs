@@ -113,6 +113,8 @@ pub struct Node {
     pub(crate) events: EventQueue,
     /// Grows before a write is acknowledged with a smaller W or DW than it began with.
     pub(crate) shrunk_writes: Arc<AtomicU64>,
+    /// The size of the I/O window, as background work has last seen it.
+    pub(crate) io_window_bytes: Arc<AtomicU64>,
     /// The node's pub/sub subscribers.
     pub audience: NodeSubscriptions,
     /// The script cache.
@@ -212,6 +214,7 @@ impl Node {
             inboxes: core_inbox::senders(map.cores()),
             refilling: BootstrapProgress::new(map.partitions()),
             shrunk_writes: Arc::default(),
+            io_window_bytes: Arc::default(),
             flushes: Flushes::new(map.cores()),
             transaction_gate: TransactionGate::default(),
             lease_turn: Arc::default(),

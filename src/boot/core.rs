@@ -5,7 +5,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus_engine as engine;
 use annulus_net::ring::{Bell, Ring, RingLimits};
@@ -35,6 +35,8 @@ const EXECUTOR_IO_BYTES: usize = 64 << 10;
 const EXECUTOR_RING_ENTRIES: usize = 64;
 /// How often a recovered core checks whether the others have recovered.
 const LOADING_POLL: Duration = Duration::from_millis(1);
+/// A new log is preallocated for this long before the node serves. On a slow disk, background work does the rest.
+const PREALLOCATION_TIME: Duration = Duration::from_secs(1);
 
 /// Does the process-wide setup for the executors, while the process still has one thread.
 pub(super) fn prepare_process() {
@@ -108,11 +110,16 @@ impl CoreStart {
         let Self { start, mesh, doorbells, listener, base, redo } = self;
         let core = mesh.core();
         let (ring, inbox, bell) = new_ring(&start.node, core, &RingLimits::PRODUCTION, &doorbells)?;
-        let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(Helper::ringing(bell));
+        let helper = Helper::within(Arc::clone(&start.io_window), bell);
+        let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(helper);
+        let began = Instant::now();
         let mut engine =
             engine::Engine::open(disk.clone(), engine_config(&start, core)).await.map_err(|error| error.to_string())?;
         replay_redo(core, &mut engine, redo).await;
         log_recovery(core, &engine);
+        let is_new = engine.recovery().segments == 0;
+        let has_time = || is_new && began.elapsed() < PREALLOCATION_TIME;
+        engine.preallocate_log(has_time).await.map_err(|error| error.to_string())?;
         let clock = engine.clock();
         let damage = engine.recovery().corruption.clone();
         start

@@ -40,7 +40,7 @@ pub(super) const KEYS: &[Key] = &[
         "storage",
         "hot-log-bytes",
         "budget of the log, shared by the cores; 5 % of the live bytes where that is more. Above the \
-         budget writers are slowed down, most at one and a half of it. A segment is an eighth of a core's \
+         budget writers are slowed down, and at one and a half of it they wait. A segment is an eighth of a core's \
          share, 4 to 64 MiB",
     )
     .by_default("256 MiB"),

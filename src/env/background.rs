@@ -166,8 +166,8 @@ impl Background {
         self.running.get() > 0
     }
 
-    /// Whether the driver must poll the executor, because some task's completion will not ring the bell. Each task
-    /// awaits at most one helper job at a time.
+    /// Whether the driver must poll the executor, because some task's completion will not ring the bell. A task that
+    /// awaits several helper jobs can hide another task, but only until those jobs ring.
     pub fn needs_looks(&self, helper: &Helper) -> bool {
         self.running.get() > helper.awaited()
     }

@@ -6,37 +6,33 @@
 #![allow(unsafe_code)] // SAFETY: each `unsafe` says why it holds.
 
 mod cancellation;
+mod syncs;
+mod transfers;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
-use annulus_engine::{AlignedBuffer, Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
+use annulus_engine::{
+    AlignedBuffer, BackgroundDemand, Completion, Disk, DiskError, File, OpenMode, OperationId, Space,
+};
 use annulus_net::ring::{Ring, StableBytes};
 use glommio::io::{DmaFile, OpenOptions};
 
 use self::cancellation::retry;
 use super::helper::Helper;
+use super::io_window::{CommitStart, CommitWatch};
 use super::snapshot_disk::{SnapshotDisk, SnapshotFile};
 use crate::limits;
 use crate::node_meta::inventory::Inventory;
 
 /// Bytes of one transfer off the hot path: below every device's maximum, which some drivers do not enforce well.
 const TRANSFER_BYTES: usize = 512 << 10;
-/// Bytes of one transfer while the helper is throttled.
-const GENTLE_BYTES: usize = 128 << 10;
-
-/// All cores fill their segments from one buffer.
-static ZEROS: LazyLock<AlignedBuffer> = LazyLock::new(|| {
-    let mut zeros = AlignedBuffer::with_capacity(TRANSFER_BYTES);
-    zeros.resize_zeroed(TRANSFER_BYTES);
-    zeros
-});
 
 /// A file operation's buffer while the kernel has it.
 pub struct InFlight {
@@ -44,6 +40,8 @@ pub struct InFlight {
     /// The operation's start offset in the buffer.
     skip: usize,
     writes: bool,
+    /// Set when a log write is submitted.
+    commit: Option<CommitStart>,
     /// Keeps the descriptor open.
     _file: Rc<DmaFile>,
 }
@@ -78,6 +76,9 @@ pub struct RingDisk {
     root: Rc<Path>,
     hot: HotQueue,
     helper: Helper,
+    commits: Rc<RefCell<CommitWatch>>,
+    /// The core's part of the demands that the I/O window knows.
+    demand: Rc<Cell<BackgroundDemand>>,
     snapshots: SnapshotDisk,
     inventory: Option<SharedInventory>,
     /// Possibly new files whose directory entries are not durable yet.
@@ -92,6 +93,8 @@ impl RingDisk {
             root: root.into(),
             hot: HotQueue::default(),
             helper: Helper::default(),
+            commits: Rc::default(),
+            demand: Rc::default(),
             snapshots,
             inventory,
             made: Rc::default(),
@@ -117,12 +120,20 @@ impl RingDisk {
     /// Hands the operations that were started to the ring.
     pub fn submit(&self, ring: &mut Ring<InFlight>) {
         let mut hot = self.hot.borrow_mut();
-        while let Some(HotOperation { fd, operation, offset, in_flight }) = hot.pop_front() {
+        while let Some(HotOperation { fd, operation, offset, mut in_flight }) = hot.pop_front() {
             if in_flight.writes {
+                in_flight.commit = self.helper.window().map(|window| CommitStart::new(window, Instant::now()));
                 ring.write_file(fd, operation.0, offset, in_flight);
             } else {
                 ring.read_file(fd, operation.0, offset, in_flight);
             }
+        }
+    }
+
+    /// Tells the I/O window of an operation that the ring has completed.
+    pub(super) fn note_end(&self, in_flight: &InFlight) {
+        if let (Some(start), Some(window)) = (in_flight.commit, self.helper.window()) {
+            self.commits.borrow_mut().end(window, start, Instant::now());
         }
     }
 
@@ -198,46 +209,13 @@ async fn blocking<T: Send + 'static>(
     helper.run(work).await.map_err(|error| disk_error(what, &error))
 }
 
-fn write_in_parts(helper: &Helper, file: &std::fs::File, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
-    for part in bytes.chunks(if helper.is_gentle() { GENTLE_BYTES } else { TRANSFER_BYTES }) {
-        helper.paced(|| file.write_all_at(part, offset))?;
-        offset += part.len() as u64;
+/// Flushes the cache of the device under the data directory `root`. Only the pace of background work depends on that.
+pub(crate) fn sync_device(root: &Path) {
+    // Any regular file serves, and this one has no changes that would have to be written.
+    let synced = std::fs::File::open(root.join(crate::node_meta::FILE_NAME)).and_then(|file| file.sync_data());
+    if let Err(error) = synced {
+        tracing::debug!(%error, "the disk's cache cannot be flushed between background writes");
     }
-    Ok(())
-}
-
-fn fill_zeros(helper: &Helper, path: &Path, bytes: u64) -> io::Result<()> {
-    let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
-    match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
-        // If `fallocate` is unsupported, writing the zeros still allocates the space.
-        Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
-        Err(error) => return Err(error.into()),
-    }
-    for offset in (0..bytes).step_by(TRANSFER_BYTES) {
-        let part = usize::try_from(bytes - offset).map_or(TRANSFER_BYTES, |rest| rest.min(TRANSFER_BYTES));
-        write_in_parts(helper, &file, offset, &ZEROS.as_slice()[..part])?;
-    }
-    Ok(())
-}
-
-/// Syncs files; from several threads unless throttled, because the kernel merges the flushes that arrive while the
-/// device is busy with another.
-fn sync_files(helper: &Helper, mut paths: &[PathBuf]) -> io::Result<()> {
-    const THREADS: usize = 4;
-    let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| std::fs::File::open(path)?.sync_data());
-    while helper.is_gentle()
-        && let Some(first) = paths.split_off(..1)
-    {
-        helper.paced(|| sync(first))?;
-    }
-    if paths.len() <= THREADS {
-        return sync(paths);
-    }
-    std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            paths.chunks(paths.len().div_ceil(THREADS)).map(|part| scope.spawn(move || sync(part))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("syncing does not panic"))
-    })
 }
 
 /// Converts a ring completion into the engine's `Completion`.
@@ -385,8 +363,7 @@ impl Disk for RingDisk {
             writes.into_iter().map(|(file, offset, buffer)| (file.path.to_path_buf(), offset, buffer)).collect();
         blocking(&self.helper, "write", move |helper| {
             for (path, offset, buffer) in writes {
-                let file = std::fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)?;
-                write_in_parts(helper, &file, offset, buffer.as_slice())?;
+                transfers::write(helper, &transfers::open_for_writing(&path)?, offset, buffer.as_slice())?;
             }
             Ok(())
         })
@@ -395,11 +372,18 @@ impl Disk for RingDisk {
 
     async fn sync_many(&self, files: Vec<RingFile>) -> Result<(), DiskError> {
         let paths: Vec<_> = files.into_iter().map(|file| file.path.to_path_buf()).collect();
-        blocking(&self.helper, "sync", move |helper| sync_files(helper, &paths)).await
+        blocking(&self.helper, "sync", move |helper| syncs::sync_files(helper, &paths)).await
     }
 
     fn set_gentle(&self, is_gentle: bool) {
         self.helper.set_gentle(is_gentle);
+    }
+
+    fn set_demand(&self, demand: BackgroundDemand) {
+        self.set_gentle(demand.is_gentle);
+        if let Some(window) = self.helper.window() {
+            window.change_demand(self.demand.replace(demand), demand);
+        }
     }
 
     fn space(&self) -> Result<Space, DiskError> {
@@ -436,7 +420,7 @@ impl RingFile {
             "direct I/O is aligned"
         );
         let Backing::Data(file) = &self.backing else { unreachable!("a snapshot's files are off the hot path") };
-        let in_flight = InFlight { buffer, skip, writes, _file: Rc::clone(file) };
+        let in_flight = InFlight { buffer, skip, writes, commit: None, _file: Rc::clone(file) };
         self.hot.borrow_mut().push_back(HotOperation { fd: file.as_raw_fd(), operation, offset, in_flight });
     }
 }
@@ -452,9 +436,14 @@ impl File for RingFile {
     }
 
     async fn fill_zeros(&self, bytes: u64) -> Result<(), DiskError> {
-        let path = self.path.to_path_buf();
-        // One helper job: separate steps would each wait for the executor to be scheduled, a hundred times over.
-        blocking(&self.helper, "fill", move |helper| fill_zeros(helper, &path, bytes)).await
+        let mut filled = 0;
+        // Helper jobs are as long as they may be: each one waits for the executor to be scheduled.
+        while filled < bytes {
+            let path = self.path.to_path_buf();
+            let fill = move |helper: &Helper| transfers::fill_zeros(helper, &path, filled, bytes);
+            filled = blocking(&self.helper, "fill", fill).await?;
+        }
+        Ok(())
     }
 
     async fn truncate(&self, bytes: u64) -> Result<(), DiskError> {
@@ -477,6 +466,11 @@ impl File for RingFile {
 
     async fn read_at(&self, offset: u64, bytes: usize) -> Result<AlignedBuffer, DiskError> {
         let Backing::Data(file) = &self.backing else { return Err(DiskError::Io { errno: libc::EBADF, what: "read" }) };
+        if self.helper.is_limited() {
+            let descriptor = file.as_raw_fd();
+            return blocking(&self.helper, "read", move |helper| transfers::read(helper, descriptor, offset, bytes))
+                .await;
+        }
         let mut buffer = AlignedBuffer::with_capacity(bytes);
         while buffer.len() < bytes {
             let want = (bytes - buffer.len()).min(TRANSFER_BYTES);

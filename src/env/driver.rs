@@ -306,7 +306,7 @@ impl Driver {
             // for each request.
             (self.spin_credit, self.spins_skipped) = (0, 0);
         }
-        let Self { ring, transport, shard, node, core, coalescing, turn_began, .. } = self;
+        let Self { ring, disk, transport, shard, node, core, coalescing, turn_began, .. } = self;
         let (mut accepted, mut has_no_descriptors) = (Vec::new(), false);
         shard.warm_arrivals(ring.arrivals());
         while let Some(event) = ring.next_event() {
@@ -336,7 +336,10 @@ impl Driver {
                         shard.on_sent(connection, buffer, result.is_ok());
                     }
                 }
-                Event::File { operation, buffer, result } => shard.on_disk(completion(operation, buffer, result)),
+                Event::File { operation, buffer, result } => {
+                    disk.note_end(&buffer);
+                    shard.on_disk(completion(operation, buffer, result));
+                }
                 Event::Ended { connection, error } if error.is_some() || transport.on_ended(connection) => {
                     shard.on_ended(connection, error.is_none());
                 }

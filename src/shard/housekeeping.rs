@@ -92,6 +92,7 @@ impl<D: Disk> Shard<D> {
             if self.core.number == 0 {
                 self.core.node.metrics.look();
                 self.core.counts.set(Metric::LogLinesDropped, logging::dropped_lines());
+                self.core.counts.set(Metric::IoWindowBytes, self.core.node.io_window_bytes.load(Ordering::Relaxed));
             }
             self.tick_waiters();
             self.report_skew();

@@ -273,6 +273,7 @@ metrics! {
     Gauge DiskHangs "disk_hangs" "1 while a write of the core's write-ahead log has not ended for 5 s";
     Counter LogLinesDropped "log_lines_dropped" "Lines that were not logged because standard error was blocked or closed; counted by core 0";
     Counter SetsRechecked "sets_rechecked" "Forwarded SETs that ended in doubt, and were looked up in a Paxos round";
+    Gauge IoWindowBytes "io_window_bytes" "Bytes of background I/O that the node may have at the disk while it has clients; reported by core 0";
 }
 
 /// Commands by what they are about.

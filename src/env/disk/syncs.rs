@@ -1,0 +1,123 @@
+//! Makes many files durable with few flushes of the device.
+//!
+//! Each `fdatasync` flushes the device's cache, and a log flush has a file for every partition. On ext4 and XFS one
+//! `syncfs` writes the metadata of all of them. But it also writes the dirty pages of other programs, so it is used only
+//! while the kernel has few.
+//!
+//! Invariant: the files were written with direct I/O, which has reported any error of their data.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::env::helper::Helper;
+
+/// With more dirty pages than this, each file is synced by itself.
+const DIRTY_BYTES_MAX: u64 = 1 << 20;
+/// So many files are synced one by one before the dirty pages are looked at again.
+const FILES_PER_LOOK: usize = 64;
+/// Files are synced from this many threads while no client waits. The kernel merges the flushes that arrive while the
+/// device is busy with another. Up to this many files are always synced one by one.
+const THREADS: usize = 4;
+/// The magic numbers of the file systems whose `syncfs` makes all metadata durable.
+const EXT4: u32 = 0xef53;
+const XFS: u32 = 0x5846_5342;
+
+/// Syncs the files. After any error it is unknown what is durable.
+pub(super) fn sync_files(helper: &Helper, paths: &[PathBuf]) -> io::Result<()> {
+    sync_beside(helper, paths, dirty_bytes).map(drop)
+}
+
+/// Returns the number of calls that have synced.
+fn sync_beside(helper: &Helper, mut paths: &[PathBuf], dirty_bytes: impl Fn() -> Option<u64>) -> io::Result<usize> {
+    let may_share = paths.len() > THREADS && share_file_system(paths)?;
+    let mut syncs = 0;
+    while let Some(first) = paths.first() {
+        if may_share && dirty_bytes().is_some_and(|dirty| dirty <= DIRTY_BYTES_MAX) {
+            helper.paced(|| sync_file_system(first))?;
+            return Ok(syncs + 2);
+        }
+        let (some, others) = paths.split_at(paths.len().min(FILES_PER_LOOK));
+        sync_each(helper, some)?;
+        syncs += some.len();
+        paths = others;
+    }
+    Ok(syncs)
+}
+
+/// Whether all files are on one file system whose `syncfs` can be relied on. A directory may be a mount point.
+fn share_file_system(paths: &[PathBuf]) -> io::Result<bool> {
+    let device = paths[0].metadata()?.dev();
+    for path in paths {
+        if path.metadata()?.dev() != device {
+            return Ok(false);
+        }
+    }
+    let kind = rustix::fs::statfs(&paths[0])?.f_type;
+    Ok(u32::try_from(kind).is_ok_and(|kind| [EXT4, XFS].contains(&kind)))
+}
+
+fn sync_file_system(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    rustix::fs::syncfs(&file)?;
+    // `syncfs` need not flush the device after its last write: on ext4 without a journal, or on XFS with a clean log.
+    file.sync_data()
+}
+
+fn sync_each(helper: &Helper, paths: &[PathBuf]) -> io::Result<()> {
+    let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| helper.paced(|| File::open(path)?.sync_data()));
+    if helper.is_limited() || paths.len() <= THREADS {
+        return sync(paths);
+    }
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            paths.chunks(paths.len().div_ceil(THREADS)).map(|part| scope.spawn(move || sync(part))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("syncing does not panic"))
+    })
+}
+
+/// The bytes in the page cache that are not written yet; `None` if the kernel does not say.
+fn dirty_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix("Dirty:")?.strip_suffix("kB"))?;
+    kib.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    fn files_in(directory: &Path, count: usize) -> Vec<PathBuf> {
+        let paths: Vec<_> = (0..count).map(|number| directory.join(number.to_string())).collect();
+        paths.iter().for_each(|path| drop(File::create(path).unwrap()));
+        paths
+    }
+
+    #[test]
+    fn files_share_two_syncs_as_soon_as_few_pages_are_dirty() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = files_in(directory.path(), 1_024);
+        let looks = Cell::new(0);
+        let dirty_at_first = || Some(if looks.replace(looks.get() + 1) == 0 { DIRTY_BYTES_MAX + 1 } else { 0 });
+        let syncs = sync_beside(&Helper::default(), &paths, dirty_at_first).unwrap();
+        assert_eq!(syncs, if share_file_system(&paths).unwrap() { FILES_PER_LOOK + 2 } else { 1_024 });
+        assert!(dirty_bytes().is_some());
+    }
+
+    #[test]
+    fn another_file_system_syncs_each_file() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        assert_eq!(sync_beside(&Helper::default(), &files_in(directory.path(), 100), || Some(0)).unwrap(), 100);
+    }
+
+    #[test]
+    fn a_file_that_has_vanished_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = files_in(directory.path(), 10);
+        std::fs::remove_file(&paths[7]).unwrap();
+        assert_eq!(sync_beside(&Helper::default(), &paths, || Some(0)).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}
