@@ -24,8 +24,8 @@ impl Config {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Allocates the log's segments for as long as `has_time` says so. Background work allocates the rest. Without this
-    /// call, the log gets each segment shortly before it needs it.
+    /// Allocates the log's segments for as long as `has_time` says so. The rest is allocated while the core has no
+    /// clients. Otherwise, and without this call, the log gets each segment shortly before it needs it.
     pub async fn preallocate_log(&mut self, has_time: impl Fn() -> bool) -> Result<(), Error> {
         self.wal.is_preallocated = !self.is_memory();
         while has_time() && self.lacks_kept_segment() {

@@ -12,6 +12,14 @@ const BUDGET_BYTES: u64 = 8 * SEGMENT_BYTES;
 const VALUE: [u8; 3_800] = [7; 3_800];
 const KEYS: u64 = 2_000;
 
+/// How long clients wait for the event loop beside background work.
+#[derive(Clone, Copy)]
+enum Clients {
+    Absent,
+    Undisturbed,
+    Slowed,
+}
+
 /// One core on a disk that moves a fixed number of bytes in each millisecond. Log writes go first.
 struct Replica {
     engine: Engine<MemoryDisk>,
@@ -23,8 +31,7 @@ struct Replica {
     moved_bytes: u64,
     /// Results of background work, each with the `moved_bytes` at which it ends.
     running: Vec<(u64, WorkDone<MemoryDisk>)>,
-    /// Clients wait for the event loop as long as they do without background work.
-    is_quick: bool,
+    clients: Clients,
 }
 
 impl Replica {
@@ -43,7 +50,16 @@ impl Replica {
         config.actor = Actor::new(node, 1);
         let engine = block_on(Engine::open(disk.clone(), config)).unwrap();
         let running = Vec::new();
-        Self { engine, disk, now_ms: 0, bytes_per_ms, asked_bytes: 0, moved_bytes: 0, running, is_quick: true }
+        Self {
+            engine,
+            disk,
+            now_ms: 0,
+            bytes_per_ms,
+            asked_bytes: 0,
+            moved_bytes: 0,
+            running,
+            clients: Clients::Undisturbed,
+        }
     }
 
     fn preallocated(node: u64, bytes_per_ms: u64) -> Self {
@@ -65,8 +81,11 @@ impl Replica {
     fn pass_millisecond(&mut self) {
         self.now_ms += 1;
         let unix_ms = START_MS + self.now_ms;
-        let is_slowed = !self.is_quick && !self.engine.admission().is_paused;
-        self.engine.note_client_iteration(if is_slowed { 10_000 } else { 100 });
+        match self.clients {
+            Clients::Absent => {}
+            Clients::Slowed if !self.engine.admission().is_paused => self.engine.note_client_iteration(10_000),
+            Clients::Slowed | Clients::Undisturbed => self.engine.note_client_iteration(100),
+        }
         let logged_before = self.statistics().counts.bytes_written;
         self.engine.end_turn(self.now_ms * 1_000);
         while let Some(completion) = self.disk.poll() {
@@ -162,10 +181,13 @@ fn a_preallocated_log_makes_no_segment_under_load_or_after_a_restart() {
 }
 
 #[test]
-fn a_start_without_time_leaves_the_preallocation_to_background_work() {
+fn a_start_without_time_completes_the_log_when_no_client_is_there() {
     let mut replica = Replica::open(MemoryDisk::new(1), 1, 1 << 20);
     block_on(replica.engine.preallocate_log(|| false)).unwrap();
     assert_eq!(replica.statistics().log_segments, 1);
+    (0..20_000).for_each(|_| replica.pass_millisecond());
+    assert!(replica.statistics().log_segments <= 2, "only the first tick does not know of the clients");
+    replica.clients = Clients::Absent;
     (0..20_000).for_each(|_| replica.pass_millisecond());
     assert_eq!(replica.statistics().log_segments, 10);
 }
@@ -175,6 +197,7 @@ fn a_small_disk_is_not_filled_with_empty_segments() {
     let disk = MemoryDisk::new(1);
     disk.set_total_bytes(5 * BUDGET_BYTES);
     let mut replica = Replica::open(disk, 1, 1 << 20);
+    replica.clients = Clients::Absent;
     block_on(replica.engine.preallocate_log(|| true)).unwrap();
     (0..20_000).for_each(|_| replica.pass_millisecond());
     assert_eq!(replica.statistics().log_segments, 1);
@@ -191,7 +214,7 @@ fn no_write_is_delayed_at_half_of_the_disks_capacity() {
 
     for node in 1..=3 {
         let mut replica = Replica::preallocated(node, BYTES_PER_MS);
-        replica.is_quick = false;
+        replica.clients = Clients::Slowed;
         let mut writes = 0;
         while replica.now_ms < 60_000 {
             while writes * 1_000 < replica.now_ms * capacity_per_s / 2 {
