@@ -1,6 +1,7 @@
 //! Files that vanish, cancelled operations, and a snapshot's file system that hangs. A named pipe without a reader
 //! stands for that: opening the pipe blocks.
 
+use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
