@@ -37,6 +37,8 @@ pub(crate) const EXPIRY_KEEPS_RECEIPTS: Bug = Bug::new("expiry-keeps-receipts");
 pub(crate) const CHANGED_KEY_DENIES_WRITE: Bug = Bug::new("changed-key-denies-write");
 /// A write in doubt counts as applied because the key has some Paxos write, so two GETDELs return one value.
 pub(crate) const ANY_BALLOT_CONFIRMS_WRITE: Bug = Bug::new("any-ballot-confirms-write");
+/// A SET whose second round has ended in doubt is written again if the key is absent, so a value that was taken returns.
+pub(crate) const ABSENT_KEY_DENIES_SET: Bug = Bug::new("absent-key-denies-set");
 
 /// The settlement of a forwarded SET spares the write that the silent replica has made, so that returns after a delete.
 pub(crate) const SETTLEMENT_SPARES_FORWARD: Bug = Bug::new("settlement-spares-forward");
@@ -173,6 +175,7 @@ const ALL: &[Bug] = &[
     EXPIRY_KEEPS_RECEIPTS,
     CHANGED_KEY_DENIES_WRITE,
     ANY_BALLOT_CONFIRMS_WRITE,
+    ABSENT_KEY_DENIES_SET,
     STOP_SKIPS_DRAIN,
     SETTLEMENT_SPARES_FORWARD,
     SEEN_FORWARD_REPEATED,

@@ -1,9 +1,13 @@
 //! A blind write that met versions which its coordinator lacked (rule S16), and the decision of its second round.
 
+use std::collections::VecDeque;
+
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_object::{Actor, Dot};
+use annulus_object::value::Outcome;
+use annulus_object::{Actor, Clock, Dot};
 
 use super::own_writes::OwnWrite;
+use super::task::{Task, TaskKind};
 use crate::bugs;
 use crate::commands::read_object::ReadObject;
 
@@ -50,9 +54,47 @@ impl Conflict {
     }
 }
 
+/// Blind writes that a second round makes again, because the key's value has hidden them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RepeatedSet {
+    /// The birth of the value that the round replaces.
+    replaced: Dot,
+    /// A plain write after this clock hides none of the writes: it has replaced them.
+    newest: Clock,
+}
+
+impl RepeatedSet {
+    /// The write of a round that has read `object` and changes it. `None` if the round has other tasks too, or if the key
+    /// has no value.
+    pub(super) fn of(tasks: &VecDeque<Task>, object: &ReadObject<'_>) -> Option<Self> {
+        let replaced = object.visible()?.made_by();
+        let mut newest = replaced.clock;
+        for task in tasks {
+            let TaskKind::Resolve(conflict) = task.kind else { return None };
+            newest = newest.max(conflict.newest.clock).max(conflict.own.dot.clock);
+        }
+        Some(Self { replaced, newest })
+    }
+
+    /// Settles a doubt of that write, which had this ballot, by the object that the next round has read (rule G5). A value that
+    /// another Paxos round has created proves nothing: that round may have found the key absent.
+    pub(super) fn outcome(&self, object: &ReadObject<'_>, ballot: Option<Clock>) -> Outcome {
+        // The birth of a changed value has incarnation 0.
+        let is_plain = |birth: Dot| birth.actor != Actor::CLAIMS && birth.actor.incarnation() != 0;
+        match object.visible().map(|value| value.made_by()) {
+            Some(birth) if birth == self.replaced => Outcome::NotApplied,
+            Some(birth) if birth.clock > self.newest && is_plain(birth) => Outcome::Applied,
+            Some(birth) if Some(birth.clock) == ballot => Outcome::Applied,
+            None if bugs::ABSENT_KEY_DENIES_SET.is_on() => Outcome::NotApplied,
+            // A command may have taken the value, which must not appear a second time.
+            _ => Outcome::Unknown,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use annulus_object::{Clock, Context, SiblingRef, encode_object};
+    use annulus_object::{Context, SiblingRef, encode_object};
 
     use super::*;
 

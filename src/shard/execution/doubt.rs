@@ -4,6 +4,9 @@
 //! version (rule G4). The key's context proves nothing: replicas with equal versions may have different contexts, and a round
 //! reads only one of them. Nor does the ballot of a conditional accept, which another node may have taken too.
 //!
+//! A SET that is written again, because another value has hidden it, has no receipt either. The birth of the key's value
+//! settles it (rule G5).
+//!
 //! Invariant: commands whose write is in doubt stay together, and end with the replies of the one write that took
 //! effect, or with INDOUBT.
 
@@ -14,6 +17,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_object::value::{Outcome, Receipt, Receipts};
 use annulus_object::{Actor, Clock, Dot, Fullness};
 
+use super::conflict::RepeatedSet;
 use super::proposer_ids::WriteId;
 use super::request::ReplyBytes;
 use super::task::Task;
@@ -36,29 +40,40 @@ pub(super) enum Sent {
     WithReceipt(Receipt, u64),
     /// A write that has read the key up to this clock, and drops its receipts, at this time.
     WithoutReceipt(Clock, u64),
+    /// A SET that is written again, at this time.
+    RepeatedSet(RepeatedSet, u64),
     Deferred,
     /// A write whose outcome no later round can tell.
     Other,
 }
 
 impl Sent {
-    /// The receipt to look for, and the time of the write. No key has that of a write without one, whose node is 0.
-    fn receipt(self) -> Option<(Receipt, u64)> {
+    /// What a later round looks for, and the time of the write.
+    fn evidence(self) -> Option<(Evidence, u64)> {
         match self {
-            Self::WithReceipt(receipt, sent_us) => Some((receipt, sent_us)),
+            Self::WithReceipt(receipt, sent_us) => Some((Evidence::Receipt(receipt), sent_us)),
             Self::WithoutReceipt(base, sent_us) => {
                 let base = if bugs::CHANGED_KEY_DENIES_WRITE.is_on() { Clock::MAX } else { base };
-                Some((Receipt { node: 0, token: 0, base }, sent_us))
+                // No key has a receipt whose node is 0.
+                Some((Evidence::Receipt(Receipt { node: 0, token: 0, base }), sent_us))
             }
+            Self::RepeatedSet(set, sent_us) => Some((Evidence::Birth(set), sent_us)),
             Self::NoChange | Self::Deferred | Self::Other => None,
         }
     }
 }
 
+/// What tells a later round the outcome of a write.
+#[derive(Debug, Clone, Copy)]
+enum Evidence {
+    Receipt(Receipt),
+    Birth(RepeatedSet),
+}
+
 /// A write that ended in doubt, with the replies of its tasks.
 #[derive(Debug)]
 struct Attempt {
-    receipt: Receipt,
+    evidence: Evidence,
     /// The ballot that a majority has promised to its round.
     ballot: Option<Clock>,
     replies: Vec<(ReplyBytes, Events)>,
@@ -69,9 +84,13 @@ impl Attempt {
         let is_own = |dot: Dot| {
             dot.actor == Actor::CLAIMS && (Some(dot.clock) == self.ballot || bugs::ANY_BALLOT_CONFIRMS_WRITE.is_on())
         };
-        match receipts.outcome(&self.receipt) {
+        let by_evidence = match &self.evidence {
+            Evidence::Receipt(receipt) => receipts.outcome(receipt),
+            Evidence::Birth(set) => set.outcome(object, self.ballot),
+        };
+        match by_evidence {
             Outcome::Unknown if object.siblings().any(|version| is_own(version.dot)) => Outcome::Applied,
-            by_receipt => by_receipt,
+            known => known,
         }
     }
 }
@@ -196,14 +215,14 @@ impl Settlement {
 
     /// The writes in doubt after the round has failed.
     pub(super) fn after_failure(self, core: &mut Core, failure: Failure, tasks: &VecDeque<Task>) -> Doubt {
-        let sent_us = self.sent.receipt().map_or(core.now_us(), |(_, sent_us)| sent_us);
+        let sent_us = self.sent.evidence().map_or(core.now_us(), |(_, sent_us)| sent_us);
         let first = || Doubt { attempts: Vec::new(), sent_us, write_id: None, fullness: self.fullness };
         let mut doubt = self.doubt.map_or_else(first, |doubt| *doubt);
         doubt.write_id = doubt.write_id.or(self.write_id);
-        if let (Some((receipt, _)), Failure::InDoubt) = (self.sent.receipt(), failure) {
+        if let (Some((evidence, _)), Failure::InDoubt) = (self.sent.evidence(), failure) {
             core.counts.add(Metric::WritesRechecked, 1);
             let replies = tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect();
-            doubt.attempts.push(Attempt { receipt, ballot: self.ballot, replies });
+            doubt.attempts.push(Attempt { evidence, ballot: self.ballot, replies });
             doubt.fullness = doubt.fullness.min(self.fullness);
         }
         doubt

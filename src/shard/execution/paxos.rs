@@ -181,13 +181,13 @@ impl Round {
         match self.settlement.sent() {
             Sent::WithReceipt(..) => true,
             Sent::NoChange => is_on_collection() || self.is_repeatable(),
-            Sent::WithoutReceipt(..) | Sent::Deferred | Sent::Other => false,
+            Sent::WithoutReceipt(..) | Sent::RepeatedSet(..) | Sent::Deferred | Sent::Other => false,
         }
     }
 
     /// Whether another round may settle it.
     fn may_settle(&self) -> bool {
-        self.can_settle() || matches!(self.settlement.sent(), Sent::WithoutReceipt(..))
+        self.can_settle() || matches!(self.settlement.sent(), Sent::WithoutReceipt(..) | Sent::RepeatedSet(..))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::round_options;
 use crate::shard::execution::batch::Batch;
+use crate::shard::execution::conflict::RepeatedSet;
 use crate::shard::execution::deferred::defer;
 use crate::shard::execution::folds::collected;
 use crate::shard::execution::merging::add_versions;
@@ -138,11 +139,16 @@ impl<D: Disk> Execution<D> {
         let mut sent = if write_set.change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.only_runs_commands() {
             sent = add_receipt(self.engine(), core, partition, object, write_set, round.is_conditional);
-            let ballot = round.prepare.and_then(|prepare| self.replication.ballot_of_round(prepare, round.hash));
-            round.settlement.set_ballot(ballot);
+            self.note_ballot(round);
         } else if round.mode == CommitMode::Paxos {
             if !matches!(round.tasks[0].kind, TaskKind::Lock(_)) {
                 copy_for_receipt(write_set, object);
+            }
+            if matches!(sent, Sent::Other)
+                && let Some(set) = RepeatedSet::of(&round.tasks, object)
+            {
+                sent = Sent::RepeatedSet(set, core.now_us());
+                self.note_ballot(round);
             }
             sent =
                 add_collection_receipt(self.engine(), core, partition, object, &mut write_set.change).unwrap_or(sent);
@@ -155,6 +161,13 @@ impl<D: Disk> Execution<D> {
             *write_set = WriteSet { change: deferred, value_dot: None, tree_map: None };
         }
         round.settlement.on_sent(sent);
+    }
+
+    /// Keeps the ballot of a round that has had a prepare phase, in case its write ends in doubt.
+    #[inline]
+    fn note_ballot(&mut self, round: &mut Round) {
+        let ballot = round.prepare.and_then(|prepare| self.replication.ballot_of_round(prepare, round.hash));
+        round.settlement.set_ballot(ballot);
     }
 
     /// Sends a round's write, or ends the round if it needs none.

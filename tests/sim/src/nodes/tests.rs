@@ -32,6 +32,7 @@ mod own_writes;
 mod paxos;
 mod readiness;
 mod renames;
+mod repeated_sets;
 mod replication;
 mod scripted;
 mod service_level;
