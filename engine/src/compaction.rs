@@ -132,6 +132,8 @@ pub(crate) struct Pacing {
     /// The share of time that compaction needs to keep up, whatever the admission controller grants.
     pub(crate) needed_share: u64,
     credit: pacing::Credit,
+    /// The bytes of the steps that have begun since the last tick.
+    progress_bytes: u64,
     /// The time of the last tick.
     pub(crate) measured_us: u64,
     /// When each instance's last log write began.
@@ -256,7 +258,7 @@ impl<D: Disk> Engine<D> {
         };
         if let Some(step) = step {
             job.busy = true;
-            self.pacing.credit.spend(job.io_bytes() - io_before);
+            self.pacing.note_step(job.io_bytes() - io_before);
             self.queue_work(WorkKind::Compact(step));
             if job.input == CompactionInput::Received && job.stage == CompactionStage::Reading {
                 // Copy the next batch while the disk writes the previous one.

@@ -7,13 +7,13 @@
 //! ```text
 //! credit piles up ─▶ the node's I/O window widens ─▶ steps get larger
 //! the log exceeds its budget ─▶ the window is lifted, and log writes are delayed
-//! the log reaches 1.5 times its budget ─▶ writers wait
+//! the log reaches 1.5 times its budget ─▶ writers wait, and go on only as compaction makes progress
 //! ```
 //!
 //! Invariant: writers wait only for a log that can be flushed without them.
 
 use super::policy::{self, SpaceUsage};
-use super::{Compaction, CompactionInput};
+use super::{Compaction, CompactionInput, Pacing};
 use crate::admission::FULL_SHARE;
 use crate::disk::{BackgroundDemand, Disk};
 use crate::engine::Engine;
@@ -28,6 +28,9 @@ const SPARED_BUDGET_PARTS: u64 = 16;
 const GENTLE_CREDIT_PARTS: u64 = 16;
 /// The steps without I/O, which search and update the index, count as one part in this many of a compaction's bytes.
 const INDEX_WORK_PARTS: u64 = 8;
+/// A log at its limit may grow by one byte for this many that compaction reads or writes. That is far less than a flush
+/// frees, and spares writers the wait for a whole flush, or for many after a pause.
+const PROGRESS_PER_LOG_BYTE: u64 = 8;
 
 /// The bytes that compaction may read and write without the admission controller's consent.
 #[derive(Debug, Default, Clone, Copy)]
@@ -48,11 +51,20 @@ impl Credit {
         self.bytes = (self.bytes + signed(earned)).min(signed(due_bytes.into()));
     }
 
-    /// Pays for a step with this much I/O. A step that the admission controller has allowed makes no debt.
-    pub(super) fn spend(&mut self, bytes: u64) {
+    /// Pays for a step. A step that the admission controller has allowed makes no debt.
+    fn spend(&mut self, bytes: u64) {
         if self.bytes > 0 {
-            self.bytes = self.bytes.saturating_sub_unsigned(bytes.max(BLOCK_BYTES as u64));
+            self.bytes = self.bytes.saturating_sub_unsigned(bytes);
         }
+    }
+}
+
+impl Pacing {
+    /// Accounts for a step that reads and writes so many bytes. One without I/O counts as a block.
+    pub(super) fn note_step(&mut self, io_bytes: u64) {
+        let bytes = io_bytes.max(BLOCK_BYTES as u64);
+        self.credit.spend(bytes);
+        self.progress_bytes += bytes;
     }
 }
 
@@ -121,10 +133,11 @@ impl<D: Disk> Engine<D> {
     fn hold_back_writers(&mut self, logs: [LogFill; 2]) {
         let [small, large] = logs.map(|log| policy::write_delay_us(log.bytes, log.budget));
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { small.max(large) };
+        let more_bytes = std::mem::take(&mut self.pacing.progress_bytes) / PROGRESS_PER_LOG_BYTE;
         for (instance, log) in [SMALL, LARGE].into_iter().zip(logs) {
             let below_limit = (log.budget + log.budget / 2).saturating_sub(log.bytes);
-            let allowance = if self.will_get_room(instance) { below_limit } else { u64::MAX };
-            self.wal.instances[usize::from(instance)].allow(allowance);
+            let room_bytes = if self.will_get_room(instance) { below_limit } else { u64::MAX };
+            self.wal.instances[usize::from(instance)].allow(room_bytes, more_bytes, &self.config.limits);
         }
     }
 
@@ -133,7 +146,8 @@ impl<D: Disk> Engine<D> {
     fn will_get_room(&self, instance: u8) -> bool {
         let sealed = self.wal.instances[usize::from(instance)].sealed.len();
         let awaits_repair = self.flushable_segments(instance).count() < sealed;
-        let backs_off = self.now_us < self.pacing.not_before_us;
+        let Pacing { not_before_us, futile_until_us, futile_flush_until_us, .. } = self.pacing;
+        let backs_off = self.now_us < not_before_us.max(futile_until_us).max(futile_flush_until_us);
         let is_hindered =
             awaits_repair || backs_off || self.snapshots.needs_files() || self.disk_state.is_space_short();
         self.may_flush_log() && !is_hindered

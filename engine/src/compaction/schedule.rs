@@ -370,7 +370,8 @@ impl<D: Disk> Engine<D> {
         let took_ms = self.now_us.saturating_sub(job.began_us) / 1000;
         let read = job.read_bytes;
         self.pacing.owed_bytes = match job.input {
-            CompactionInput::LogFlush { .. } => self.pacing.owed_bytes + read * policy::COMPACTED_PER_FLUSHED,
+            // What earlier flushes have left unused lapses. After a bulk load it would hold back the next flush for long.
+            CompactionInput::LogFlush { .. } => read * policy::COMPACTED_PER_FLUSHED,
             CompactionInput::Partitions { .. } => self.pacing.owed_bytes.saturating_sub(read.max(1)),
             CompactionInput::Received => self.pacing.owed_bytes,
         };

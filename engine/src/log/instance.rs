@@ -43,8 +43,8 @@ pub(crate) struct LogInstance {
     active: Option<Active>,
     waiting: VecDeque<WaitingFrame>,
     waiting_bytes: usize,
-    /// The bytes that may still be written before writers must wait for a log flush.
-    allowance: u64,
+    /// Writers wait for compaction unless this is positive. Each record and frame takes the most bytes that it can cost.
+    allowance: i64,
     pub(crate) in_flight: Option<InFlightFrame>,
     /// The newest durable frame and its bytes, until its records are indexed. It is in the active segment.
     pub(crate) unentered: Option<(InFlightFrame, AlignedBuffer)>,
@@ -89,7 +89,7 @@ impl SegmentIdentity {
 
 impl LogInstance {
     pub(crate) fn new(instance: u8) -> Self {
-        Self { instance, allowance: u64::MAX, next_ordinal: 1, ..Self::default() }
+        Self { instance, allowance: i64::MAX, next_ordinal: 1, ..Self::default() }
     }
 
     /// Continues the log after the frames that recovery has accepted.
@@ -114,16 +114,23 @@ impl LogInstance {
             && (self.waiting.is_empty() || self.waiting_bytes + bytes <= limits.waiting_bytes_max)
     }
 
-    /// As [`Self::has_room`], for a write that can wait until a full log has been flushed.
+    /// As [`Self::has_room`], for a write that can wait for compaction.
     #[inline(always)]
     pub(crate) fn admits(&self, bytes: usize, limits: &Limits) -> bool {
-        // Frames may leave half of a segment unused.
-        2 * (self.waiting_bytes as u64) < self.allowance && self.has_room(bytes, limits)
+        self.allowance > 0 && self.has_room(bytes, limits)
     }
 
-    /// Sets the bytes that may be written from now on, those of the queued frames included.
-    pub(crate) fn allow(&mut self, bytes: u64) {
-        self.allowance = bytes;
+    /// Admits writes for as long as they fit into `room_bytes`, together with the frames that are not written yet. Without
+    /// room, it admits those that cost `more_bytes` in addition to those that it has admitted.
+    pub(crate) fn allow(&mut self, room_bytes: u64, more_bytes: u64, limits: &Limits) {
+        let in_flight = self.in_flight.as_ref().map_or(0, |frame| frame.payload_bytes);
+        let taken = cost_of(self.waiting_bytes + in_flight) + cost_of(self.depth() * BLOCK_BYTES);
+        let left = i64::try_from(room_bytes).unwrap_or(i64::MAX) - taken;
+        self.allowance = if left > 0 {
+            left
+        } else {
+            self.allowance.saturating_add_unsigned(more_bytes).min(cost_of(limits.frame_bytes_max))
+        };
     }
 
     #[inline(always)]
@@ -145,6 +152,7 @@ impl LogInstance {
             min_clock: Clock::MAX,
         });
         self.next_ordinal += 1;
+        self.allowance -= cost_of(BLOCK_BYTES);
     }
 
     /// Reserves space for a record of `bytes` whose oldest clock is `clock`. Returns its commit and the space to fill.
@@ -158,6 +166,7 @@ impl LogInstance {
             self.begin_frame(now_us);
         }
         self.waiting_bytes += bytes;
+        self.allowance -= cost_of(bytes);
         let last = self.waiting.back_mut().expect("pushed above or there");
         last.records += 1;
         last.min_clock = last.min_clock.min(clock);
@@ -243,7 +252,6 @@ impl LogInstance {
         assert!(self.log_tail >= self.durable_tail, "the log's tail only moves forward");
         let WaitingFrame { ordinal, mut buffer, zeros, records, min_clock, .. } =
             self.pop_waiting().expect("checked above");
-        self.allowance = self.allowance.saturating_sub(frame_bytes as u64);
         buffer.resize(HEADROOM + frame_bytes);
         let (header, frame_part) = buffer.as_mut_slice().split_at_mut(HEADROOM);
         let fields = FrameFields {
@@ -409,6 +417,12 @@ impl LogInstance {
         let unentered = self.unentered.as_ref().map_or(0, |(_, buffer)| buffer.capacity());
         self.buffer_bytes + unentered + self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes)
     }
+}
+
+/// The most that so many bytes of frames take of the log. Frames may leave half of a segment unused.
+#[inline(always)]
+fn cost_of(bytes: usize) -> i64 {
+    (2 * bytes as u64).cast_signed()
 }
 
 /// Resizes a buffer, and returns by how much its capacity has grown.

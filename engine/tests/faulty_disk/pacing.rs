@@ -163,6 +163,43 @@ fn writers_do_not_wait_for_a_paused_compaction() {
 }
 
 #[test]
+fn writers_go_on_while_a_log_far_beyond_its_limit_shrinks() {
+    let mut replica = Replica::preallocated(1, 16 << 10);
+    replica.engine.let_compaction_run(false);
+    replica.write_flat_out(2_000, |_| {});
+    replica.engine.let_compaction_run(true);
+    let mut periods = 0;
+    while replica.statistics().log_bytes > 2 * BUDGET_BYTES + SEGMENT_BYTES {
+        assert!(replica.write_flat_out(200, |_| {}) > 0, "no write after {periods} periods");
+        periods += 1;
+        assert!(periods < 300, "the log does not shrink");
+    }
+    assert!(periods > 10, "the flushes have taken only {periods} periods");
+}
+
+#[test]
+fn the_garbage_of_a_bulk_load_does_not_hold_back_log_flushes() {
+    let mut replica = Replica::preallocated(1, 1 << 20);
+    let names = || (KEYS..5 * KEYS).map(u64::to_le_bytes);
+    for name in names() {
+        let key = replica.engine.key(&name, partition_of(&name));
+        replica.engine.put(&key, &VALUE, 0, START_MS + replica.now_ms).unwrap();
+        replica.pass_millisecond();
+    }
+    replica.bytes_per_ms = 16 << 10;
+    for name in names().step_by(2) {
+        let key = replica.engine.key(&name, partition_of(&name));
+        replica.engine.delete(&key, START_MS + replica.now_ms).unwrap();
+    }
+    let before = replica.statistics().counts;
+    while replica.statistics().counts.drains < before.drains + 2 {
+        replica.write_flat_out(10, |_| {});
+    }
+    let compactions = replica.statistics().counts.compactions - before.compactions;
+    assert!((1..=4).contains(&compactions), "{compactions} of eight partitions are compacted before two flushes");
+}
+
+#[test]
 fn a_preallocated_log_makes_no_segment_under_load_or_after_a_restart() {
     let mut replica = Replica::preallocated(1, 1 << 20);
     assert_eq!(replica.statistics().log_bytes, BUDGET_BYTES + 2 * SEGMENT_BYTES);

@@ -23,7 +23,8 @@ fn filled(seed: u64) -> Node {
     node.cache_bytes = 0;
     node.open(1, None).unwrap();
     let mut random = Random(seed);
-    for step in 0..1_000u64 {
+    for step in 0_u64.. {
+        assert!(step < 1_000, "the log never has the wanted length");
         // The log then hides some records of the files, and is too short for a flush, also after a restart.
         if step >= 700 && (80 << 10..90 << 10).contains(&node.cores[0].statistics().log_tail_bytes_live) {
             break;
