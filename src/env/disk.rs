@@ -371,8 +371,13 @@ impl Disk for RingDisk {
     }
 
     async fn sync_many(&self, files: Vec<RingFile>) -> Result<(), DiskError> {
-        let paths: Vec<_> = files.into_iter().map(|file| file.path.to_path_buf()).collect();
-        blocking(&self.helper, "sync", move |helper| syncs::sync_files(helper, &paths)).await
+        let paths: Arc<[PathBuf]> = files.into_iter().map(|file| file.path.to_path_buf()).collect();
+        let mut synced = 0;
+        while synced < paths.len() {
+            let paths = Arc::clone(&paths);
+            synced += blocking(&self.helper, "sync", move |helper| syncs::sync_some(helper, &paths[synced..])).await?;
+        }
+        Ok(())
     }
 
     fn set_gentle(&self, is_gentle: bool) {

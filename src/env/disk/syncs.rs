@@ -24,26 +24,21 @@ const THREADS: usize = 4;
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
 
-/// Syncs the files. After any error it is unknown what is durable.
-pub(super) fn sync_files(helper: &Helper, paths: &[PathBuf]) -> io::Result<()> {
-    sync_beside(helper, paths, dirty_bytes).map(drop)
+/// Syncs the first of these files, or all, and returns their number. The helper's other jobs can then run. After any error it
+/// is unknown what is durable.
+pub(super) fn sync_some(helper: &Helper, paths: &[PathBuf]) -> io::Result<usize> {
+    sync_beside(helper, paths, dirty_bytes)
 }
 
-/// Returns the number of calls that have synced.
-fn sync_beside(helper: &Helper, mut paths: &[PathBuf], dirty_bytes: impl Fn() -> Option<u64>) -> io::Result<usize> {
-    let may_share = paths.len() > THREADS && share_file_system(paths)?;
-    let mut syncs = 0;
-    while let Some(first) = paths.first() {
-        if may_share && dirty_bytes().is_some_and(|dirty| dirty <= DIRTY_BYTES_MAX) {
-            helper.paced(|| sync_file_system(first))?;
-            return Ok(syncs + 2);
-        }
-        let (some, others) = paths.split_at(paths.len().min(FILES_PER_LOOK));
-        sync_each(helper, some)?;
-        syncs += some.len();
-        paths = others;
+fn sync_beside(helper: &Helper, paths: &[PathBuf], dirty_bytes: impl Fn() -> Option<u64>) -> io::Result<usize> {
+    let has_few_dirty = || dirty_bytes().is_some_and(|dirty| dirty <= DIRTY_BYTES_MAX);
+    if paths.len() > THREADS && has_few_dirty() && share_file_system(paths)? {
+        helper.paced(|| sync_file_system(&paths[0]))?;
+        return Ok(paths.len());
     }
-    Ok(syncs)
+    let some = &paths[..paths.len().min(FILES_PER_LOOK)];
+    sync_each(helper, some)?;
+    Ok(some.len())
 }
 
 /// Whether all files are on one file system whose `syncfs` can be relied on. A directory may be a mount point.
@@ -80,14 +75,15 @@ fn sync_each(helper: &Helper, paths: &[PathBuf]) -> io::Result<()> {
 /// The bytes in the page cache that are not written yet; `None` if the kernel does not say.
 fn dirty_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let kib = text.lines().find_map(|line| line.strip_prefix("Dirty:")?.strip_suffix("kB"))?;
-    kib.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
+    let kib = |name: &str| {
+        let number = text.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"))?;
+        number.trim().parse::<u64>().ok()
+    };
+    Some((kib("Dirty:")? + kib("Writeback:")?) << 10)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use super::*;
 
     fn files_in(directory: &Path, count: usize) -> Vec<PathBuf> {
@@ -97,20 +93,19 @@ mod tests {
     }
 
     #[test]
-    fn files_share_two_syncs_as_soon_as_few_pages_are_dirty() {
+    fn files_share_a_sync_only_while_few_pages_are_dirty() {
         let directory = tempfile::tempdir().unwrap();
-        let paths = files_in(directory.path(), 1_024);
-        let looks = Cell::new(0);
-        let dirty_at_first = || Some(if looks.replace(looks.get() + 1) == 0 { DIRTY_BYTES_MAX + 1 } else { 0 });
-        let syncs = sync_beside(&Helper::default(), &paths, dirty_at_first).unwrap();
-        assert_eq!(syncs, if share_file_system(&paths).unwrap() { FILES_PER_LOOK + 2 } else { 1_024 });
+        let paths = files_in(directory.path(), 100);
+        let synced = |dirty| sync_beside(&Helper::default(), &paths, || dirty).unwrap();
+        let shared = if share_file_system(&paths).unwrap() { 100 } else { FILES_PER_LOOK };
+        assert_eq!([Some(DIRTY_BYTES_MAX), Some(DIRTY_BYTES_MAX + 1), None].map(synced), [shared, 64, 64]);
         assert!(dirty_bytes().is_some());
     }
 
     #[test]
     fn another_file_system_syncs_each_file() {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        assert_eq!(sync_beside(&Helper::default(), &files_in(directory.path(), 100), || Some(0)).unwrap(), 100);
+        assert_eq!(sync_beside(&Helper::default(), &files_in(directory.path(), 100), || Some(0)).unwrap(), 64);
     }
 
     #[test]
