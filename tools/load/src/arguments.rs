@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use self::unused::sends_values;
 use crate::content::{KEY_DIGITS, VALUE_HEADER_BYTES};
+use crate::filler::Texture;
 use crate::schedule::Arrivals;
 use crate::settings::{Mode, Settings};
 use crate::template::presets::Preset;
@@ -42,6 +44,8 @@ const FIRST_COUNTER: u64 = 8 * KEYS_MAX;
 /// Bytes of a key or a value.
 const KEY_BYTES_MAX: usize = 60_000;
 const VALUE_BYTES_MAX: usize = 32 << 20;
+/// Above this ratio, the overhead of a compressor decides the size.
+const COMPRESSION_RATIO_MAX: f64 = 100.0;
 /// Default limit on requests in flight per connection in an open loop.
 const OPEN_PIPELINE: u32 = 1024;
 /// Default and maximum measured duration.
@@ -147,6 +151,9 @@ pub(crate) struct RunArguments {
     /// Bytes of a value: a number, or least-most [default: 100]
     #[arg(long, value_name = "N|A-B")]
     value_bytes: Option<Sizes>,
+    /// Write binary values that compress to about 1/R of their size; 1 is incompressible [default: random letters]
+    #[arg(long, value_name = "R")]
+    compression_ratio: Option<f64>,
     /// Write every key before the run
     #[arg(long)]
     preload: bool,
@@ -279,6 +286,10 @@ impl RunArguments {
             key_prefix: key_prefix.to_owned(),
             requests: self.requests(preset)?,
             value_sizes,
+            texture: match self.compression_ratio {
+                Some(ratio) => Texture::Compressible(within("compression-ratio", ratio, 1.0, COMPRESSION_RATIO_MAX)?),
+                None => Texture::Letters,
+            },
             preload: self.preloads(),
             wait: within("wait", self.wait, 0, WAIT_MAX)?,
             verify: self.verify,
@@ -290,6 +301,10 @@ impl RunArguments {
             silence_max: (self.count.is_some() && self.duration.is_none())
                 .then(|| self.timeout.saturating_mul(SILENT_TIMEOUTS).max(SILENCE_MIN)),
         };
+        if self.compression_ratio.is_some() && !sends_values(&settings) {
+            let why = "has no effect, as no value is written".to_owned();
+            return Err(BadOption { option: "compression-ratio", why });
+        }
         match self.unused(&settings).into_iter().next() {
             Some(unused) if !settings.requests.is_empty() => Err(unused),
             _ => Ok(settings),
@@ -393,7 +408,7 @@ impl RunArguments {
         if settings.write == Write::Incr {
             return format!("{mix}{spread}, counters");
         }
-        if !settings.requests.is_empty() && !unused::sends_values(settings) {
+        if !settings.requests.is_empty() && !sends_values(settings) {
             return format!("{mix}{spread}");
         }
         let Sizes { least, most } = settings.value_sizes;
@@ -472,6 +487,9 @@ mod tests {
             ("--closed --verify --value-bytes 8", "value-bytes"),
             ("--closed --key-bytes 4", "key-bytes"),
             ("--closed --keys 0", "keys"),
+            ("--closed --compression-ratio 0.5", "compression-ratio"),
+            ("--closed --compression-ratio NaN", "compression-ratio"),
+            ("--closed --compression-ratio 2 --workload get", "compression-ratio"),
             ("--closed --count 0", "count"),
             ("--closed --max-errors 101", "max-errors"),
             ("--closed --duration 0s", "duration"),

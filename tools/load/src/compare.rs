@@ -13,7 +13,7 @@ use crate::report::text::{self, ALL, NOTHING, count, latency, per_second, percen
 use crate::report::{FORMAT, Latency, Report};
 
 /// Arguments that other lines compare, or that do not change what was measured.
-const COMPARED_ELSEWHERE: [&str; 14] = [
+const COMPARED_ELSEWHERE: [&str; 15] = [
     "--endpoint",
     "--json",
     "--html",
@@ -28,6 +28,7 @@ const COMPARED_ELSEWHERE: [&str; 14] = [
     "--verify",
     "--quiet",
     "--max-errors",
+    "--compression-ratio",
 ];
 /// Runs whose lengths differ by less than this share were equally long.
 const SAME_LENGTH: f64 = 0.05;
@@ -139,6 +140,7 @@ fn differing(a: &Report, b: &Report) -> Vec<(String, String, String)> {
             ("threads", count(report.threads.into())),
             ("keys", count(report.keys)),
             ("values", checks(report)),
+            ("content of values", report.values.clone().unwrap_or_else(|| "all equal, or none".to_owned())),
             ("target of p99.9", optional(report.slo_us, latency)),
         ]
     };

@@ -8,6 +8,7 @@
 //!
 //! Invariant: a value that is corrupted, truncated or stored under another key is detected.
 
+use crate::filler::{Filler, Texture};
 use crate::workload::{Sizes, mix};
 
 /// Size of a value's header.
@@ -15,7 +16,7 @@ pub(crate) const VALUE_HEADER_BYTES: usize = 20;
 /// Digits of a key's number.
 pub(crate) const KEY_DIGITS: usize = 12;
 
-/// Size of the precomputed filler, so that padding costs only a copy.
+/// Size of the precomputed filling of keys, so that padding costs only a copy.
 const FILLING_BYTES: usize = 4096;
 
 /// Generates keys and values.
@@ -24,7 +25,8 @@ pub(crate) struct Content {
     prefix: Vec<u8>,
     key_sizes: Sizes,
     value_sizes: Sizes,
-    filling: Vec<u8>,
+    key_filling: Vec<u8>,
+    filler: Filler,
 }
 
 /// Why a value is not what was written.
@@ -43,11 +45,11 @@ pub(crate) enum Wrong {
 
 impl Content {
     /// Creates a generator for these size ranges.
-    pub(crate) fn new(prefix: &str, key_sizes: Sizes, value_sizes: Sizes) -> Self {
+    pub(crate) fn new(prefix: &str, key_sizes: Sizes, value_sizes: Sizes, texture: Texture) -> Self {
         assert!(key_sizes.least >= prefix.len() + KEY_DIGITS, "sizes were checked with the arguments");
-        let filling =
+        let key_filling =
             (0..FILLING_BYTES as u64).map(|at| b'a' + u8::try_from(mix(at) % 26).expect("a letter")).collect();
-        Self { prefix: prefix.into(), key_sizes, value_sizes, filling }
+        Self { prefix: prefix.into(), key_sizes, value_sizes, key_filling, filler: Filler::new(texture) }
     }
 
     /// Appends a key, as an argument of a command.
@@ -65,7 +67,7 @@ impl Content {
 
     /// Appends a value without RESP framing.
     pub(crate) fn bare_value(&self, draw: u64, out: &mut Vec<u8>) {
-        self.fill(self.value_sizes.pick(draw), out);
+        self.filler.append(draw, self.value_sizes.pick(draw), out);
     }
 
     /// The prefix of every key.
@@ -85,7 +87,7 @@ impl Content {
         out.extend_from_slice(&digits);
         if let Some(filling) = size.checked_sub(self.prefix.len() + KEY_DIGITS + 1) {
             out.push(b'-');
-            self.fill(filling, out);
+            self.pad_key(filling, out);
         }
     }
 
@@ -100,19 +102,19 @@ impl Content {
             out.extend_from_slice(&sequence.to_le_bytes());
             out.extend_from_slice(&u32::try_from(size).expect("a value is below 4 GiB").to_le_bytes());
             out.extend_from_slice(&[0; 4]);
-            self.fill(size - VALUE_HEADER_BYTES, out);
+            self.filler.append(draw, size - VALUE_HEADER_BYTES, out);
             let sum = checksum(&out[start..]);
             out[start + 16..start + VALUE_HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
         } else {
-            self.fill(size, out);
+            self.filler.append(draw, size, out);
         }
         out.extend_from_slice(b"\r\n");
     }
 
-    fn fill(&self, mut bytes: usize, out: &mut Vec<u8>) {
+    fn pad_key(&self, mut bytes: usize, out: &mut Vec<u8>) {
         while bytes > 0 {
-            let part = bytes.min(self.filling.len());
-            out.extend_from_slice(&self.filling[..part]);
+            let part = bytes.min(self.key_filling.len());
+            out.extend_from_slice(&self.key_filling[..part]);
             bytes -= part;
         }
     }
@@ -169,9 +171,9 @@ mod tests {
 
     #[test]
     fn keys_have_their_number_and_size() {
-        let content = Content::new("key:", "16".parse().unwrap(), "1".parse().unwrap());
+        let content = Content::new("key:", "16".parse().unwrap(), "1".parse().unwrap(), Texture::Letters);
         assert_eq!(bulk(|out| content.key(123, out)), b"key:000000000123");
-        let content = Content::new("key:", "20-30".parse().unwrap(), "1".parse().unwrap());
+        let content = Content::new("key:", "20-30".parse().unwrap(), "1".parse().unwrap(), Texture::Letters);
         for number in 0..100 {
             let key = bulk(|out| content.key(number, out));
             assert!((20..=30).contains(&key.len()) && key.starts_with(format!("key:{number:012}-").as_bytes()));
@@ -181,7 +183,8 @@ mod tests {
 
     #[test]
     fn every_damage_of_a_value_is_found() {
-        let content = Content::new("key:", "16".parse().unwrap(), "20-5000".parse().unwrap());
+        let content =
+            Content::new("key:", "16".parse().unwrap(), "20-5000".parse().unwrap(), Texture::Compressible(2.0));
         for draw in [0, 1, 77, 4980] {
             let value = bulk(|out| content.value(9, 41, draw, true, out));
             assert_eq!(check(9, &value), Ok(41));

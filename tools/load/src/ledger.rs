@@ -123,10 +123,11 @@ impl Ledger {
 mod tests {
     use super::*;
     use crate::content::Content;
+    use crate::filler::Texture;
     use crate::reply::{Reply, parse};
 
     fn value(key: u64, sequence: u32) -> Vec<u8> {
-        let content = Content::new("key:", "16".parse().unwrap(), "64".parse().unwrap());
+        let content = Content::new("key:", "16".parse().unwrap(), "64".parse().unwrap(), Texture::Letters);
         let mut bytes = Vec::new();
         content.value(key, sequence, 0, true, &mut bytes);
         let Reply::Bulk(value) = parse(&bytes).unwrap().unwrap().0 else { panic!("a value") };

@@ -137,7 +137,7 @@ impl Load {
             room: settings.pipeline as usize * if uneven { 2 } else { 1 },
             pinned: settings.verify,
             may_have_tags: !settings.requests.is_empty() || settings.key_prefix.contains('{'),
-            content: Content::new(&settings.key_prefix, settings.key_sizes, settings.value_sizes),
+            content: Content::new(&settings.key_prefix, settings.key_sizes, settings.value_sizes, settings.texture),
             choice: KeyChoice::new(&settings.workload, keys),
             random: StdRng::seed_from_u64(settings.seed ^ mix(u64::from(thread))),
             backlog: VecDeque::new(),

@@ -17,6 +17,7 @@ mod connection;
 mod content;
 mod credentials;
 mod endpoints;
+mod filler;
 mod ledger;
 mod load;
 mod refresh;
@@ -98,6 +99,7 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     };
     report.endpoint.clone_from(&arguments.endpoint);
     report.workload = arguments.workload_name(&settings);
+    report.values = arguments::sends_values(&settings).then(|| settings.texture.to_string());
     write_report(arguments, &report)?;
     let Some((status, reason)) = failure(arguments, &report) else { return Ok(ExitCode::SUCCESS) };
     // Stderr may be closed.

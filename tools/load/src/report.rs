@@ -79,6 +79,9 @@ pub(crate) struct Report {
     /// The run ended before its count, because the server had stopped replying.
     #[serde(default)]
     pub gave_up: bool,
+    /// What the written values consisted of. It is `None` without values, and in older reports, whose values were equal.
+    #[serde(default)]
+    pub values: Option<String>,
 }
 
 /// Hits, misses and bytes of the measured time.

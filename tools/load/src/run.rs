@@ -135,6 +135,7 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
         first_errors: tally.first_errors.clone(),
         outage_s: (settings.mode == Mode::Closed).then(|| elapsed_s.min(tally.outage_ns as f64 / 1e9)),
         gave_up: loads.iter().any(|load| load.has_given_up),
+        values: None,
     }
 }
 

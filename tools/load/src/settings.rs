@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::filler::Texture;
 use crate::schedule::Arrivals;
 use crate::template::Request;
 use crate::workload::{Operation, Sizes, Workload, Write};
@@ -47,6 +48,8 @@ pub(crate) struct Settings {
     pub key_sizes: Sizes,
     /// Sizes of values.
     pub value_sizes: Sizes,
+    /// What values consist of.
+    pub texture: Texture,
     /// Write every key before the run.
     pub preload: bool,
     /// Replicas, besides the primary, that a WAIT after every SET requires; 0 for no WAIT.

@@ -103,6 +103,7 @@ mod tests {
             first_errors: std::collections::BTreeMap::new(),
             outage_s: None,
             gave_up: false,
+            values: None,
         }
     }
 

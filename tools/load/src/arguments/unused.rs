@@ -44,7 +44,7 @@ impl RunArguments {
 }
 
 /// Whether the run or its preload sends values of `--value-bytes`.
-pub(super) fn sends_values(settings: &Settings) -> bool {
+pub(crate) fn sends_values(settings: &Settings) -> bool {
     (sends_set(settings) && settings.write != Write::Incr) || sends(settings, Part::Data)
 }
 

@@ -187,3 +187,13 @@ fn a_newer_format_is_said_whatever_else_is_in_it() {
     let said = files.refuse(&files.with("new.json", format!("{{\"format\": {}, \"other\": true}}", FORMAT + 1)));
     assert_eq!(said, format!("format {} is newer than {FORMAT}, the newest that this annulus-load reads", FORMAT + 1));
 }
+
+#[test]
+fn a_report_from_before_values_differed_gets_a_warning() {
+    let new = Report { values: Some("distinct, of random letters".into()), ..without_errors() };
+    let text = Files::new().compare(&without_errors(), &new);
+    assert!(
+        text.contains("  content of values: all equal, or none in A, distinct, of random letters in B\n"),
+        "{text}"
+    );
+}

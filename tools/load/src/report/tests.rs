@@ -75,6 +75,7 @@ pub(crate) fn full() -> Report {
         first_errors: BTreeMap::from([("refused".into(), "refused for a reason".into())]),
         outage_s: None,
         gave_up: false,
+        values: None,
     }
 }
 
@@ -110,6 +111,7 @@ pub(crate) fn empty() -> Report {
         first_errors: BTreeMap::new(),
         outage_s: None,
         gave_up: false,
+        values: None,
     }
 }
 
@@ -197,6 +199,7 @@ fn a_report_without_later_fields_is_read() {
     assert!(fields.remove("sweep").is_some() && fields.remove("slo_us").is_some());
     assert!(fields.remove("traffic").is_some() && fields.remove("gave_up").is_some());
     assert!(fields.remove("first_errors").is_some() && fields.remove("outage_s").is_some());
+    assert!(fields.remove("values").is_some());
     assert_eq!(serde_json::from_value::<Report>(stored).unwrap(), empty());
 }
 

@@ -85,6 +85,7 @@ pub(crate) fn results(report: &Report) -> Vec<(&'static str, String)> {
     rows.extend(report.traffic.iter().flat_map(traffic));
     rows.push(("generator", generator));
     rows.push(("verification", report.verification.as_ref().map_or_else(|| "none".to_owned(), verification)));
+    rows.extend(report.values.iter().map(|values| ("values", printable(values))));
     rows
 }
 

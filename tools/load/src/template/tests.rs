@@ -4,13 +4,14 @@ use clap::ValueEnum;
 use rand::SeedableRng;
 
 use super::*;
+use crate::filler::Texture;
 use crate::workload::Named;
 
 /// The routing key and the request, with a space for each line end.
 fn encoded(text: &str) -> [String; 2] {
     let template: Template = text.parse().unwrap();
     let mut values = Values {
-        content: &Content::new("p:", "14".parse().unwrap(), "0".parse().unwrap()),
+        content: &Content::new("p:", "14".parse().unwrap(), "0".parse().unwrap(), Texture::Letters),
         key: 42,
         further_key: &|_| 7,
         random: &mut StdRng::seed_from_u64(1),

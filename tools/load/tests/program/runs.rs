@@ -306,3 +306,25 @@ fn a_rate_beyond_the_generator_ends_at_the_timeout_and_counts_what_was_not_sent(
     assert_eq!(number(&report, "/replies") + errors, number(&report, "/due"));
     assert!(number(&report, "/errors/unsent") > 9e7 && report["generator"]["limited"].is_string(), "{report}");
 }
+
+#[test]
+fn values_differ_and_have_the_padding_of_their_ratio() {
+    for (options, templates, padding) in [
+        ("--preload", &[][..], 0),
+        ("--verify --compression-ratio 4", &[], 150),
+        ("--compression-ratio 2 --command-key-pattern S", &["SET __key__ __data__"], 110),
+    ] {
+        let server = Server::start(Faults::default());
+        let all = format!(
+            "--closed --connections 2 --threads 2 --keys 100 --count 200 --warm-up 0s --value-bytes 220 {options}"
+        );
+        let (output, report) = run_with(server.port, &all, templates);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        assert!(report["values"].as_str().is_some_and(|values| values.starts_with("distinct")), "{report}");
+        let values = server.values();
+        let bodies: std::collections::BTreeSet<_> = values.iter().map(|value| &value[20..]).collect();
+        assert_eq!(bodies.len(), 100, "{options}");
+        let dots = |value: &Vec<u8>| value.iter().rev().take_while(|byte| **byte == b'.').count();
+        assert_eq!(values.iter().map(dots).min(), Some(padding), "{options}");
+    }
+}

@@ -91,6 +91,11 @@ impl Server {
         self.state.values.lock().expect("no thread panics").contains_key(key.as_bytes())
     }
 
+    /// The stored values.
+    pub(crate) fn values(&self) -> Vec<Vec<u8>> {
+        self.state.values.lock().expect("no thread panics").values().cloned().collect()
+    }
+
     /// WAITs among them.
     pub(crate) fn waits(&self) -> u64 {
         self.state.waits.load(Ordering::SeqCst)
