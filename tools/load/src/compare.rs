@@ -88,7 +88,7 @@ pub(crate) fn run(a: &Path, b: &Path, out: &mut impl Write) -> Result<(), Compar
     writeln!(out)?;
     write_table(out, &totals(&report_a, &report_b))?;
     writeln!(out)?;
-    write_table(out, &latencies(&report_a, &report_b))?;
+    text::write_latencies(out, &latencies(&report_a, &report_b))?;
     one_sided(&report_a, &report_b).map_or(Ok(()), |line| writeln!(out, "{line}"))?;
     Ok(())
 }
@@ -223,11 +223,13 @@ fn distribution(name: &str, a: &Latency, b: &Latency) -> Vec<Vec<String>> {
         };
         return vec![vec![format!("{name} (none measured in {which})")]];
     }
-    let figures = |of: &Latency| {
-        [("p50", of.p50), ("p90", of.p90), ("p99", of.p99), ("p99.9", of.p999), ("p99.99", of.p9999), ("max", of.max)]
+    let [_count, heads @ ..] = text::LATENCY_HEADS;
+    let pairs = heads.into_iter().zip(a.figures().into_iter().zip(b.figures()));
+    let row = |(head, (a, b)): (&str, (Option<f64>, Option<f64>))| {
+        let ratio = a.zip(b).map_or_else(|| NOTHING.to_owned(), |(a, b)| ratio(a, b));
+        vec![format!("{name} {head}"), text::figure(a), text::figure(b), ratio]
     };
-    let pairs = figures(a).into_iter().zip(figures(b));
-    pairs.map(|(a, b)| row(&format!("{name} {}", a.0), a.1, b.1, latency)).collect()
+    pairs.map(row).collect()
 }
 
 /// Operations that have no counterpart.

@@ -4,12 +4,15 @@
 //! compare.
 
 pub(crate) mod page;
+mod percentile;
 pub(crate) mod text;
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::percentile::Percentile;
 
 /// Version of the stored format.
 pub(crate) const FORMAT: u32 = 1;
@@ -122,6 +125,9 @@ pub(crate) struct Latency {
     pub max: f64,
     /// Percentile and latency, for drawing.
     pub curve: Vec<(f64, f64)>,
+    /// The percentiles above that had too few samples. They hold the maximum, and are not printed.
+    #[serde(default)]
+    pub too_few_samples: Vec<Percentile>,
 }
 
 /// One second of the run.
@@ -144,6 +150,9 @@ pub(crate) struct Second {
     /// Its length in seconds, if the run ended within it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial_s: Option<f64>,
+    /// The percentiles above that had too few samples. They hold the maximum, and are not printed.
+    #[serde(default)]
+    pub too_few_samples: Vec<Percentile>,
 }
 
 /// The load generator's own performance.
@@ -194,6 +203,9 @@ pub(crate) struct Step {
     pub generator_limited: bool,
     /// The target was met.
     pub met: bool,
+    /// The requests that were answered, which are the samples of the percentiles.
+    #[serde(default)]
+    pub replies: u64,
 }
 
 impl Report {
@@ -209,6 +221,16 @@ impl Report {
 }
 
 impl Second {
+    /// Its p50, p99, p99.9 and maximum, each only if there were enough samples.
+    pub(crate) fn figures(&self) -> [Option<f64>; 4] {
+        [
+            Percentile::P50.shown(self.p50, self.replies),
+            Percentile::P99.shown(self.p99, self.replies),
+            Percentile::P999.shown(self.p999, self.replies),
+            (self.replies > 0).then_some(self.max),
+        ]
+    }
+
     /// Converts one of its counts to a rate.
     pub(crate) fn rate(&self, count: u64) -> f64 {
         count as f64 / self.partial_s.filter(|length| *length > 0.0).unwrap_or(1.0)
@@ -221,10 +243,23 @@ impl Second {
 }
 
 impl Latency {
+    /// Its p50, p90, p99, p99.9, p99.99 and maximum, each only if there were enough samples.
+    pub(crate) fn figures(&self) -> [Option<f64>; 6] {
+        [
+            Percentile::P50.shown(self.p50, self.count),
+            Percentile::P90.shown(self.p90, self.count),
+            Percentile::P99.shown(self.p99, self.count),
+            Percentile::P999.shown(self.p999, self.count),
+            Percentile::P9999.shown(self.p9999, self.count),
+            (self.count > 0).then_some(self.max),
+        ]
+    }
+
     /// Summarises a histogram of nanoseconds.
     pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
+        let too_few_samples = Percentile::lacking(&Percentile::OF_RUN, histogram.len());
         if histogram.is_empty() {
-            return Self::default();
+            return Self { too_few_samples, ..Self::default() };
         }
         let at = |quantile: f64| micros(histogram.value_at_quantile(quantile));
         let curve = histogram
@@ -240,6 +275,7 @@ impl Latency {
             p9999: at(0.9999),
             max: micros(histogram.max()),
             curve: curve.collect(),
+            too_few_samples,
         }
     }
 }

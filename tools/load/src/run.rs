@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
 use crate::load::{Load, UNSENT};
-use crate::report::{FORMAT, Generator, Report, Second, Traffic, Verification};
+use crate::report::{FORMAT, Generator, Report, Second, Traffic, Verification, text};
 use crate::settings::{Mode, Settings};
 use crate::tally::{SecondTally, Tally};
 use crate::worker::{Shared, Worker, WorkerError};
@@ -57,14 +57,8 @@ fn watch(ended: &Receiver<SecondTally>, threads: u32, quiet: bool) -> Vec<Second
     let mut finish = |tally: &SecondTally| {
         let second = tally.report();
         if !quiet && second.is_shown() {
-            let Second { at, errors, p50, p99, max, .. } = second;
-            let rate = second.rate(second.replies);
-            let line = format!(
-                "{:>4} s {rate:>9.0}/s  errors {errors}  p50 {p50:.0} µs  p99 {p99:.0} µs  max {max:.0} µs",
-                at + 1
-            );
             // Stderr may be closed.
-            let _ = writeln!(std::io::stderr(), "{line}");
+            let _ = writeln!(std::io::stderr(), "{}", text::second_line(&second));
         }
         seconds.push(second);
     };

@@ -66,6 +66,7 @@ fn judge(rate: f64, slo_us: f64, report: &Report) -> Step {
         errors,
         generator_limited,
         met,
+        replies: report.replies,
     }
 }
 

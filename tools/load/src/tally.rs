@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-use crate::report::{Latency, Second};
+use crate::report::{Latency, Percentile, Second};
 use crate::template::Request;
 use crate::workload::Operation;
 
@@ -66,6 +66,7 @@ impl SecondTally {
             p999: latency.p999,
             max: latency.max,
             partial_s: (self.length_ns < SECOND_NS).then(|| self.length_ns as f64 / 1e9),
+            too_few_samples: Percentile::lacking(&Percentile::OF_PART, self.replies),
         }
     }
 }

@@ -75,7 +75,9 @@ fn a_report_beside_itself() {
     assert_eq!(line(&text, "misses"), ["misses", "750/s", "750/s", "1.000"]);
     for name in ["all", "get", "set"] {
         for percentile in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
-            assert_eq!(line(&text, &format!("{name} {percentile} ")).last(), Some(&"1.000"));
+            // Each operation has 9,000 samples.
+            let expected = if name != "all" && percentile == "p99.99" { NOTHING } else { "1.000" };
+            assert_eq!(line(&text, &format!("{name} {percentile} ")).last(), Some(&expected));
         }
     }
 }

@@ -10,7 +10,7 @@ use plotters::drawing::DrawingAreaErrorKind;
 use plotters::prelude::{ChartBuilder, IntoDrawingArea, IntoLogRange, LineSeries, RGBColor, SVGBackend};
 use plotters::style::{Color, IntoFont, ShapeStyle};
 
-use super::text::{self, ALL, NOTHING, count, latency};
+use super::text::{self, ALL, count};
 use super::{Latency, Report, Second};
 
 /// Width and height of a chart, in its own units; the page scales it.
@@ -61,7 +61,7 @@ pub(crate) fn render(report: &Report) -> Result<String, PageError> {
         format!("<h1>{title}</h1>\n"),
         warnings(report),
         facts(report),
-        table(&text::latency_rows(report)),
+        latencies(report),
         sweep(report),
         latency_over_time(&report.seconds)?,
         percentile_curve(report)?,
@@ -100,6 +100,13 @@ fn facts(report: &Report) -> String {
     format!("<dl>\n{rows}</dl>\n")
 }
 
+/// The table of latencies.
+fn latencies(report: &Report) -> String {
+    let rows = text::latency_rows(report);
+    let note = text::placeholder_note(&rows).map(|note| format!("<p>{note}</p>\n")).unwrap_or_default();
+    table(&rows) + &note
+}
+
 /// Steps of the search for a rate, if there was one.
 fn sweep(report: &Report) -> String {
     if report.sweep.is_empty() {
@@ -118,9 +125,8 @@ fn seconds(seconds: &[Second]) -> String {
     }
     let head = ["second", "replies", "errors", "p50", "p99", "p99.9", "max"].map(str::to_owned).to_vec();
     let row = |second: &Second| {
-        let figure = |us| if second.replies == 0 { NOTHING.to_owned() } else { latency(us) };
         let counts = [second.at, second.replies, second.errors].map(count);
-        counts.into_iter().chain([second.p50, second.p99, second.p999, second.max].map(figure)).collect()
+        counts.into_iter().chain(second.figures().map(text::figure)).collect()
     };
     let rows: Vec<_> = [head].into_iter().chain(seconds.iter().take(SECONDS_MAX).map(row)).collect();
     let rest = match seconds.len().saturating_sub(SECONDS_MAX) {
@@ -160,16 +166,15 @@ struct Frame<'a> {
 }
 
 fn latency_over_time(seconds: &[Second]) -> Result<String, PageError> {
-    let line = |name: &str, color, figure: fn(&Second) -> f64| {
-        // A second without replies has latency zero, which a logarithmic axis cannot show.
-        let points = seconds.iter().map(|second| (second.at, figure(second))).filter(|(_, us)| is_drawable(*us));
-        Line { name: name.to_owned(), color, pieces: pieces(points) }
+    let line = |name: &str, color, figure: fn(&Second) -> Option<f64>| {
+        let points = seconds.iter().filter_map(|second| Some((second.at, figure(second)?)));
+        Line { name: name.to_owned(), color, pieces: pieces(points.filter(|(_, us)| is_drawable(*us))) }
     };
     let lines = [
-        line("p50", 0, |second| second.p50),
-        line("p99", 1, |second| second.p99),
-        line("p99.9", 2, |second| second.p999),
-        line("max", RED, |second| second.max),
+        line("p50", 0, |second| second.figures()[0]),
+        line("p99", 1, |second| second.figures()[1]),
+        line("p99.9", 2, |second| second.figures()[2]),
+        line("max", RED, |second| second.figures()[3]),
     ];
     let title = "Latency over time";
     let Some((_, (low, high))) = bounds(&lines) else { return Ok(without_points(title)) };

@@ -23,7 +23,7 @@ pub(crate) fn full() -> Report {
         p99: 410.0,
         p999: 2100.0,
         max: 25_000.0,
-        partial_s: None,
+        ..Second::default()
     };
     let step = |rate: f64, met, generator_limited| Step {
         rate,
@@ -34,6 +34,7 @@ pub(crate) fn full() -> Report {
         errors: 1,
         generator_limited,
         met,
+        replies: 12_000,
     };
     Report {
         format: FORMAT,
@@ -378,4 +379,37 @@ fn page_escapes_what_it_is_given() {
     assert!(page.matches("&lt;script&gt;").count() >= 10);
     assert_all(&page, &["load generator limited: &lt;script&gt;", "verification FAILED: "]);
     assert_all(&page, &[HOSTILE_ESCAPED]);
+}
+
+#[test]
+fn a_percentile_is_shown_once_a_sample_ranks_above_it() {
+    for (count, shown) in
+        [(1, 0), (2, 1), (9, 1), (10, 2), (99, 2), (100, 3), (999, 3), (1000, 4), (9999, 4), (10_000, 5)]
+    {
+        let latency = distribution(100, count);
+        let expected: Vec<_> = (0..6).map(|column| column < shown || column == 5).collect();
+        assert_eq!(latency.figures().map(|figure| figure.is_some()).to_vec(), expected, "{count} samples");
+        let stored = serde_json::to_value(&latency).unwrap();
+        let lacking = &["p50", "p90", "p99", "p999", "p9999"][shown..];
+        assert_eq!(stored["too_few_samples"], serde_json::json!(lacking));
+        assert!(lacking.iter().all(|name| stored[name] == stored["max"]), "{stored}");
+    }
+}
+
+#[test]
+fn seconds_and_steps_with_few_samples_have_placeholders() {
+    let mut report = full();
+    assert_eq!(
+        second_line(&report.seconds[0]),
+        "   1 s      6000/s  errors 0  p50 180 µs  p99 410 µs  max 25000 µs  p99.9 2100 µs"
+    );
+    report.seconds[0].replies = 999;
+    report.sweep[1].replies = 999;
+    assert_eq!(
+        second_line(&report.seconds[0]),
+        "   1 s       999/s  errors 0  p50 180 µs  p99 410 µs  max 25000 µs  p99.9 – µs"
+    );
+    assert_eq!(step_cells(&report.sweep[1])[2..5], ["200 µs", "900 µs", NOTHING]);
+    assert_all(&text_of(&report), &["– means too few samples", "(judged by the maximum"]);
+    assert_all(&page_of(&report), &["<td>410 µs</td><td>–</td><td>25.0 ms</td>", "– means too few samples"]);
 }

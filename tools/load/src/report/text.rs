@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Latency, Report, Step, Traffic, Verification};
+use super::{Latency, Percentile, Report, Second, Step, Traffic, Verification};
 
 /// Placeholder for a missing value.
 pub(crate) const NOTHING: &str = "–";
@@ -34,7 +34,7 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "warning: {warning}")?;
     }
     writeln!(out)?;
-    write_table(out, &latency_rows(report))?;
+    write_latencies(out, &latency_rows(report))?;
     if report.sweep.is_empty() {
         return Ok(());
     }
@@ -177,9 +177,40 @@ pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
 
 /// Count and percentiles of one operation, in the order of [`LATENCY_HEADS`].
 fn latency_cells(of: &Latency) -> Vec<String> {
-    let figures = [of.p50, of.p90, of.p99, of.p999, of.p9999, of.max];
-    let cell = |us| if of.count == 0 { NOTHING.to_owned() } else { latency(us) };
-    [count(of.count)].into_iter().chain(figures.map(cell)).collect()
+    [count(of.count)].into_iter().chain(of.figures().map(figure)).collect()
+}
+
+/// Explains the placeholders in a table of latencies, if it has any.
+pub(crate) fn placeholder_note(rows: &[Vec<String>]) -> Option<String> {
+    let has_placeholder = rows.iter().flatten().any(|cell| cell == NOTHING);
+    has_placeholder.then(|| format!("{NOTHING} means too few samples: p99 needs 100, p99.9 needs 1,000, and so on"))
+}
+
+/// Writes a table of latencies, and explains its placeholders.
+pub(crate) fn write_latencies(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()> {
+    write_table(out, rows)?;
+    placeholder_note(rows).map_or(Ok(()), |note| writeln!(out, "{note}"))
+}
+
+/// The line of one second. Scripts may read it by position, so new figures go at its end.
+pub(crate) fn second_line(second: &Second) -> String {
+    let [p50, p99, p999, max] = second.figures().map(whole_micros);
+    format!(
+        "{:>4} s {:>9.0}/s  errors {}  p50 {p50} µs  p99 {p99} µs  max {max} µs  p99.9 {p999} µs",
+        second.at + 1,
+        second.rate(second.replies),
+        second.errors,
+    )
+}
+
+/// Formats microseconds without a unit, or a placeholder.
+pub(crate) fn whole_micros(us: Option<f64>) -> String {
+    us.map_or_else(|| NOTHING.to_owned(), |us| format!("{us:.0}"))
+}
+
+/// Formats a latency, or a placeholder.
+pub(crate) fn figure(us: Option<f64>) -> String {
+    us.map_or_else(|| NOTHING.to_owned(), latency)
 }
 
 /// One step of a sweep, in the order of [`STEP_HEADS`].
@@ -192,9 +223,9 @@ pub(crate) fn step_cells(step: &Step) -> Vec<String> {
     vec![
         per_second(step.rate),
         per_second(step.throughput),
-        latency(step.p50),
-        latency(step.p99),
-        latency(step.p999),
+        figure(Percentile::P50.shown(step.p50, step.replies)),
+        figure(Percentile::P99.shown(step.p99, step.replies)),
+        figure(Percentile::P999.shown(step.p999, step.replies)),
         count(step.errors),
         result.to_owned(),
     ]
@@ -210,10 +241,16 @@ pub(crate) fn highest_met(report: &Report) -> Option<&Step> {
 pub(crate) fn sweep_result(report: &Report) -> Option<String> {
     let slo = latency(report.slo_us.filter(|_| !report.sweep.is_empty())?);
     let lowest_miss = report.sweep.iter().filter(|step| !step.met).min_by(|a, b| a.rate.total_cmp(&b.rate));
-    let caveat = match lowest_miss.filter(|step| step.generator_limited) {
+    let mut caveat = match lowest_miss.filter(|step| step.generator_limited) {
         Some(step) => format!(" (inconclusive at {}: the load generator was the limit)", per_second(step.rate)),
         None => String::new(),
     };
+    if highest_met(report)
+        .or(lowest_miss)
+        .is_some_and(|step| (1..Percentile::P999.samples_min()).contains(&step.replies))
+    {
+        caveat += " (judged by the maximum, as p99.9 had too few samples; raise --duration)";
+    }
     Some(match highest_met(report) {
         Some(step) => format!("highest rate that meets p99.9 ≤ {slo}: {}{caveat}", per_second(step.rate)),
         None => format!("no rate that was tried meets p99.9 ≤ {slo}{caveat}"),

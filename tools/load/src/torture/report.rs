@@ -15,7 +15,7 @@ use super::service_level::ServiceLevel;
 use super::verdict::Verdict;
 use super::workload::Attempt;
 use crate::report::Latency;
-use crate::report::text::write_table;
+use crate::report::text::{whole_micros, write_table};
 
 /// A write is available when it is answered within this.
 const AVAILABLE_NS: u64 = 1_000_000_000;
@@ -205,10 +205,11 @@ impl Report {
             self.reconnects
         )?;
         for (name, latency) in [("writes", &self.writes), ("reads", &self.reads)] {
+            let [p50, _, p99, p999, ..] = latency.figures().map(whole_micros);
             writeln!(
                 out,
-                "{name:<8} {} done: mean {:.0} µs, p50 {:.0}, p99 {:.0}, p99.9 {:.0}, max {:.0}",
-                latency.count, latency.mean, latency.p50, latency.p99, latency.p999, latency.max
+                "{name:<8} {} done: mean {:.0} µs, p50 {p50}, p99 {p99}, p99.9 {p999}, max {:.0}",
+                latency.count, latency.mean, latency.max
             )?;
         }
         Ok(())
