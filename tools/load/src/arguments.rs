@@ -194,6 +194,9 @@ pub(crate) struct RunArguments {
     /// Write the report as one self-contained page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Do not measure this machine's own stalls, for which a thread wakes every millisecond
+    #[arg(long)]
+    no_hiccups: bool,
     /// No line every second
     #[arg(long)]
     pub quiet: bool,
@@ -296,6 +299,7 @@ impl RunArguments {
             warm_up: within_times("warm-up", self.warm_up)?,
             duration: within_times("duration", self.duration.unwrap_or(unless_told))?,
             count: self.count,
+            measures_hiccups: !self.no_hiccups,
             seed: self.seed,
             timeout: within_times("timeout", self.timeout)?,
             silence_max: (self.count.is_some() && self.duration.is_none())

@@ -13,7 +13,7 @@ use crate::report::text::{self, ALL, NOTHING, count, latency, per_second, percen
 use crate::report::{FORMAT, Latency, Report};
 
 /// Arguments that other lines compare, or that do not change what was measured.
-const COMPARED_ELSEWHERE: [&str; 15] = [
+const COMPARED_ELSEWHERE: [&str; 16] = [
     "--endpoint",
     "--json",
     "--html",
@@ -28,6 +28,7 @@ const COMPARED_ELSEWHERE: [&str; 15] = [
     "--verify",
     "--quiet",
     "--max-errors",
+    "--no-hiccups",
     "--compression-ratio",
 ];
 /// Runs whose lengths differ by less than this share were equally long.
@@ -120,6 +121,9 @@ fn doubts(side: &str, report: &Report) -> Vec<String> {
         lines.push(format!("{side}: verification {}", text::verification(found)));
     }
     lines.extend(text::failure_warnings(report).iter().map(|warning| format!("{side}: {warning}")));
+    lines.extend(
+        text::hiccup_warning(&report.latency, report.hiccups.as_ref()).map(|warning| format!("{side}: {warning}")),
+    );
     if report.replies == 0 {
         lines.push(format!("{side} has no replies"));
     }
@@ -207,6 +211,9 @@ fn latencies(a: &Report, b: &Report) -> Vec<Vec<String>> {
     rows.extend(distribution(ALL, &a.latency, &b.latency));
     for (name, of_a) in &a.operations {
         rows.extend(b.operations.get(name).into_iter().flat_map(|of_b| distribution(name, of_a, of_b)));
+    }
+    if let (Some(of_a), Some(of_b)) = (&a.hiccups, &b.hiccups) {
+        rows.extend(distribution("hiccups", of_a, of_b));
     }
     rows
 }

@@ -12,12 +12,15 @@
 #![allow(clippy::cast_precision_loss, reason = "counts become figures to read")]
 
 mod arguments;
+mod clock;
 mod compare;
 mod connection;
 mod content;
 mod credentials;
 mod endpoints;
 mod filler;
+mod hiccups;
+mod interval;
 mod ledger;
 mod load;
 mod refresh;
@@ -31,6 +34,7 @@ mod sweep;
 mod tally;
 mod template;
 mod torture;
+mod watch;
 mod worker;
 mod workload;
 

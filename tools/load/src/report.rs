@@ -85,6 +85,9 @@ pub(crate) struct Report {
     /// What the written values consisted of. It is `None` without values, and in older reports, whose values were equal.
     #[serde(default)]
     pub values: Option<String>,
+    /// How late a sleeping thread woke on the generator's machine, if that was measured.
+    #[serde(default)]
+    pub hiccups: Option<Latency>,
 }
 
 /// Hits, misses and bytes of the measured time.
@@ -153,6 +156,9 @@ pub(crate) struct Second {
     /// The percentiles above that had too few samples. They hold the maximum, and are not printed.
     #[serde(default)]
     pub too_few_samples: Vec<Percentile>,
+    /// The longest stall of the generator's machine that ended in it, if one was measured.
+    #[serde(default)]
+    pub hiccup_max: Option<f64>,
 }
 
 /// The load generator's own performance.
@@ -280,7 +286,8 @@ impl Latency {
     }
 }
 
-fn micros(nanos: u64) -> f64 {
+/// Converts nanoseconds to microseconds.
+pub(crate) fn micros(nanos: u64) -> f64 {
     // Exact for every latency below three months.
     nanos as f64 / 1000.0
 }

@@ -2,19 +2,22 @@
 //!
 //! Invariant: a report is made whatever the server did once the run had begun.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Barrier};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::thread::JoinHandle;
+use std::time::Duration;
 
+use crate::clock::{Clock, unix_time};
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
 use crate::load::{Load, UNSENT};
-use crate::report::{FORMAT, Generator, Report, Second, Traffic, Verification, text};
+use crate::report::{FORMAT, Generator, Latency, Report, Second, Traffic, Verification, text};
 use crate::settings::{Mode, Settings};
-use crate::tally::{SecondTally, Tally};
+use crate::tally::{Tally, histogram, operation_names};
+use crate::watch::{SECONDS_AHEAD_MAX, Watch};
 use crate::worker::{Shared, Worker, WorkerError};
+use crate::{hiccups, interval};
 
 /// Above this CPU share the generator is the bottleneck.
 const CPU_SHARE_MAX: f64 = 0.95;
@@ -24,63 +27,63 @@ const LATENESS_LEAST_US: f64 = 200.0;
 
 /// Runs the load, printing progress every second unless `quiet`.
 pub(crate) fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Result<Report, WorkerError> {
-    let started_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let (sender, seconds) = channel();
-    let threads = settings.threads;
-    let shared = Shared { origin: Instant::now(), barrier: Arc::new(Barrier::new(threads as usize)), seconds: sender };
-    let start = |thread| {
-        let (settings, endpoints, shared) = (settings.clone(), endpoints.clone(), shared.clone());
-        std::thread::spawn(move || {
-            let barrier = Arc::clone(&shared.barrier);
-            match Worker::connect(&settings, &endpoints, thread, shared) {
-                Ok(worker) => worker.run(),
-                Err(error) => {
-                    // The others wait for this thread.
-                    barrier.wait();
-                    Err(error)
-                }
-            }
-        })
-    };
-    let workers: Vec<_> = (0..threads).map(start).collect();
-    drop(shared);
-    let seconds = watch(&seconds, threads, quiet);
-    let loads: Result<Vec<Load>, WorkerError> =
-        workers.into_iter().map(|worker| worker.join().expect("a panic ends the process")).collect();
-    Ok(report(settings, &loads?, seconds, u64::try_from(started_unix_ms).expect("milliseconds fit")))
-}
+    let started_unix_ms = u64::try_from(unix_time().as_millis()).expect("milliseconds fit");
+    // This thread waits for the start too.
+    let clock = Arc::new(Clock::new(settings.threads as usize + 1, settings.warm_up));
+    let measuring = Arc::new(());
+    let (to_watch, from_meter) = sync_channel(SECONDS_AHEAD_MAX);
+    let mut watch = Watch { workers: Vec::new(), hiccups: from_meter, names: operation_names(&settings.requests) };
+    let mut workers = Vec::new();
+    for thread in 0..settings.threads {
+        let (seconds, from_worker) = sync_channel(SECONDS_AHEAD_MAX);
+        let shared = Shared { clock: Arc::clone(&clock), seconds, measuring: Some(Arc::clone(&measuring)) };
+        workers.push(spawn_worker(settings.clone(), endpoints.clone(), thread, shared));
+        watch.workers.push(from_worker);
+    }
+    let start = clock.begin();
+    let workers_measuring = Arc::downgrade(&measuring);
+    drop(measuring);
+    let measure =
+        move || hiccups::measure(&clock, start.measured_ns, || workers_measuring.strong_count() > 0, &to_watch);
+    let meter = settings.measures_hiccups.then(|| std::thread::spawn(measure));
 
-/// Adds the threads' seconds up until every thread has ended.
-fn watch(ended: &Receiver<SecondTally>, threads: u32, quiet: bool) -> Vec<Second> {
-    let mut open: BTreeMap<u64, (u32, SecondTally)> = BTreeMap::new();
-    let mut seconds: Vec<Second> = Vec::new();
-    let mut finish = |tally: &SecondTally| {
-        let second = tally.report();
+    let mut seconds = Vec::new();
+    let mut hiccups = histogram();
+    for (at, interval) in (0..).zip(watch) {
+        let second = interval.report(at);
         if !quiet && second.is_shown() {
             // Stderr may be closed.
             let _ = writeln!(std::io::stderr(), "{}", text::second_line(&second));
         }
         seconds.push(second);
-    };
-    while let Ok(tally) = ended.recv() {
-        let at = tally.at;
-        match open.get_mut(&at) {
-            Some((count, sum)) => {
-                sum.add(&tally);
-                *count += 1;
-            }
-            None => {
-                open.insert(at, (1, tally));
-            }
-        }
-        while let Some(first) = open.first_entry()
-            && first.get().0 == threads
-        {
-            finish(&first.remove().1);
-        }
+        interval::add(&mut hiccups, &interval.hiccups);
     }
-    open.values().for_each(|(_, tally)| finish(tally));
-    seconds
+    let loads: Result<Vec<Load>, WorkerError> =
+        workers.into_iter().map(|worker| worker.join().expect("a panic ends the process")).collect();
+    if let Some(meter) = meter {
+        meter.join().expect("a panic ends the process");
+    }
+    let hiccups = settings.measures_hiccups.then(|| Latency::of(&hiccups));
+    Ok(Report { hiccups, ..report(settings, &loads?, seconds, started_unix_ms) })
+}
+
+fn spawn_worker(
+    settings: Settings,
+    endpoints: Endpoints,
+    thread: u32,
+    shared: Shared,
+) -> JoinHandle<Result<Load, WorkerError>> {
+    std::thread::spawn(move || {
+        let clock = Arc::clone(&shared.clock);
+        match Worker::connect(&settings, &endpoints, thread, shared) {
+            Ok(worker) => worker.run(),
+            Err(error) => {
+                // The others wait for this thread.
+                clock.begin();
+                Err(error)
+            }
+        }
+    })
 }
 
 fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_unix_ms: u64) -> Report {
@@ -130,6 +133,7 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
         outage_s: (settings.mode == Mode::Closed).then(|| elapsed_s.min(tally.outage_ns as f64 / 1e9)),
         gave_up: loads.iter().any(|load| load.has_given_up),
         values: None,
+        hiccups: None,
     }
 }
 

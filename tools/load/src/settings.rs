@@ -62,6 +62,8 @@ pub(crate) struct Settings {
     pub duration: Duration,
     /// End earlier, after so many requests over all threads.
     pub count: Option<u64>,
+    /// Run the hiccup meter.
+    pub measures_hiccups: bool,
     /// Random seed.
     pub seed: u64,
     /// How long the last replies are waited for.

@@ -105,6 +105,7 @@ mod tests {
             outage_s: None,
             gave_up: false,
             values: None,
+            hiccups: None,
         }
     }
 

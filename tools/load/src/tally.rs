@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-use crate::report::{Latency, Percentile, Second};
+use crate::clock::SECOND_NS;
+use crate::report::Latency;
 use crate::template::Request;
 use crate::workload::Operation;
 
@@ -20,54 +21,35 @@ const OUTAGE_MIN_NS: u64 = 100_000_000;
 /// Resolution and maximum of the latency histograms, in nanoseconds.
 const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
-const SECOND_NS: u64 = 1_000_000_000;
+/// Their significant decimal digits.
+const DIGITS: u8 = 3;
 
 /// An empty histogram of latencies.
-pub(crate) fn histogram(digits: u8) -> Histogram<u64> {
-    Histogram::new_with_bounds(LEAST_NS, MOST_NS, digits).expect("the bounds and digits are constants that fit")
+pub(crate) fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(LEAST_NS, MOST_NS, DIGITS).expect("the bounds and digits are constants that fit")
+}
+
+/// The names of the operations, by [`Operation::index`].
+pub(crate) fn operation_names(requests: &[Request]) -> Vec<String> {
+    Operation::NAMES.map(str::to_owned).into_iter().chain(requests.iter().map(|request| request.name.clone())).collect()
 }
 
 /// One second of one thread.
 #[derive(Debug)]
 pub(crate) struct SecondTally {
     /// Index of the second.
-    pub at: u64,
-    replies: u64,
-    errors: u64,
-    latency: Histogram<u64>,
+    at: u64,
+    /// The requests that failed in it.
+    pub errors: u64,
+    /// Latencies by [`Operation::index`]. A histogram is large, so only an operation with a reply has one.
+    pub latencies: Vec<Option<Histogram<u64>>>,
     /// Less than a second if the run ended within it.
-    length_ns: u64,
+    pub length_ns: u64,
 }
 
 impl SecondTally {
-    /// An empty one.
-    pub(crate) fn new(at: u64) -> Self {
-        Self { at, replies: 0, errors: 0, latency: histogram(2), length_ns: SECOND_NS }
-    }
-
-    /// Adds another thread's.
-    pub(crate) fn add(&mut self, other: &Self) {
-        assert_eq!(self.at, other.at, "seconds are added to themselves");
-        self.replies += other.replies;
-        self.errors += other.errors;
-        self.length_ns = self.length_ns.max(other.length_ns);
-        self.latency.add(&other.latency).expect("the same bounds");
-    }
-
-    /// Converts it for the report.
-    pub(crate) fn report(&self) -> Second {
-        let latency = Latency::of(&self.latency);
-        Second {
-            at: self.at,
-            replies: self.replies,
-            errors: self.errors,
-            p50: latency.p50,
-            p99: latency.p99,
-            p999: latency.p999,
-            max: latency.max,
-            partial_s: (self.length_ns < SECOND_NS).then(|| self.length_ns as f64 / 1e9),
-            too_few_samples: Percentile::lacking(&Percentile::OF_PART, self.replies),
-        }
+    fn new(at: u64, operations: usize) -> Self {
+        Self { at, errors: 0, latencies: vec![None; operations], length_ns: SECOND_NS }
     }
 }
 
@@ -114,15 +96,15 @@ impl Tally {
             outage_ns: 0,
             gap_start_ns: 0,
             has_failed_in_gap: false,
-            latencies: vec![histogram(3); Operation::NAMES.len() + templates],
+            latencies: vec![histogram(); Operation::NAMES.len() + templates],
             hits: 0,
             misses: 0,
             sent_bytes: 0,
             received_bytes: 0,
-            lateness: histogram(3),
+            lateness: histogram(),
             busy_ns: 0,
             elapsed_ns: 0,
-            second: SecondTally::new(0),
+            second: SecondTally::new(0, Operation::NAMES.len() + templates),
         }
     }
 
@@ -135,8 +117,7 @@ impl Tally {
     /// A request was answered.
     pub(crate) fn reply(&mut self, operation: Operation, latency_ns: u64) {
         self.latencies[operation.index()].saturating_record(latency_ns);
-        self.second.replies += 1;
-        self.second.latency.saturating_record(latency_ns);
+        self.second.latencies[operation.index()].get_or_insert_with(histogram).saturating_record(latency_ns);
     }
 
     /// Counts a failed request. `kind` is one word.
@@ -182,7 +163,7 @@ impl Tally {
     /// Passes every second before `at` to `ended`, including empty ones.
     pub(crate) fn roll(&mut self, at: u64, mut ended: impl FnMut(SecondTally)) {
         while self.second.at < at {
-            let next = SecondTally::new(self.second.at + 1);
+            let next = SecondTally::new(self.second.at + 1, self.latencies.len());
             ended(std::mem::replace(&mut self.second, next));
         }
     }
@@ -216,15 +197,14 @@ impl Tally {
 
     /// Latencies of each operation that occurred.
     pub(crate) fn operations(&self, requests: &[Request]) -> BTreeMap<String, Latency> {
-        let names =
-            Operation::NAMES.map(str::to_owned).into_iter().chain(requests.iter().map(|request| request.name.clone()));
-        let each = names.zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
+        let each =
+            operation_names(requests).into_iter().zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
         each.map(|(name, latencies)| (name, Latency::of(latencies))).collect()
     }
 
     /// Latencies of all operations.
     pub(crate) fn latency(&self) -> Latency {
-        let mut all = histogram(3);
+        let mut all = histogram();
         self.latencies.iter().for_each(|latencies| all.add(latencies).expect("the same bounds"));
         Latency::of(&all)
     }
@@ -235,22 +215,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_and_seconds_add_up() {
+    fn threads_add_up() {
         let mut first = Tally::new(0);
         let mut second = Tally::new(0);
         (0..100).for_each(|at| first.reply(Operation::Read, 1_000 * (at + 1)));
         second.reply(Operation::Update, 5_000_000);
         second.error("OOM");
-        let mut seconds = Vec::new();
-        first.roll(3, |ended| seconds.push(ended));
-        assert_eq!(
-            seconds.iter().map(|second| (second.at, second.replies)).collect::<Vec<_>>(),
-            [(0, 100), (1, 0), (2, 0)]
-        );
-        second.roll(1, |ended| seconds[0].add(&ended));
-        let report = seconds[0].report();
-        assert_eq!((report.replies, report.errors), (101, 1));
-        assert!((4_900.0..5_100.0).contains(&report.max));
         first.add(&second);
         assert_eq!((first.replies(), first.error_count()), (101, 1));
         let operations = first.operations(&[]);
@@ -265,16 +235,5 @@ mod tests {
         assert_eq!(tally.error_count(), 100);
         assert_eq!(tally.errors.len(), ERROR_KINDS_MAX + 1);
         assert_eq!(tally.errors["other"], 100 - ERROR_KINDS_MAX as u64);
-    }
-
-    #[test]
-    fn a_partial_second_is_scaled() {
-        let mut tally = Tally::new(0);
-        let mut seconds = Vec::new();
-        (0..100).for_each(|_| tally.reply(Operation::Read, 1_000));
-        tally.roll_to_end(250_000_000, |ended| seconds.push(ended.report()));
-        let [only] = &seconds[..] else { panic!("{seconds:?}") };
-        assert_eq!((only.replies, only.rate(only.replies), only.is_shown()), (100, 400.0, true));
-        assert!(!Second { at: 3, replies: 2, partial_s: Some(0.0002), ..Second::default() }.is_shown());
     }
 }

@@ -7,14 +7,15 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::mpsc::Sender;
-use std::sync::{Arc, Barrier};
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use annulus_net::ring::{Event, Ring, RingLimits, Wait};
 use annulus_net::tls::{Stream, Transport};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::clock::{Clock, Start, nanos};
 use crate::endpoints::{self, EndpointError, Endpoints};
 use crate::load::{Load, UNSENT};
 use crate::refresh::SlotRefresh;
@@ -59,15 +60,14 @@ pub(crate) enum WorkerError {
     Silent,
 }
 
-/// State shared by all threads.
-#[derive(Clone)]
+/// A worker's links to the other threads of its run.
 pub(crate) struct Shared {
-    /// Origin of the monotonic clock.
-    pub origin: Instant,
     /// Starts all threads together after the preload.
-    pub barrier: Arc<Barrier>,
+    pub clock: Arc<Clock>,
     /// Seconds that have ended.
-    pub seconds: Sender<SecondTally>,
+    pub seconds: SyncSender<SecondTally>,
+    /// The hiccup meter runs until every worker has dropped this.
+    pub measuring: Option<Arc<()>>,
 }
 
 /// One thread.
@@ -120,9 +120,9 @@ impl Worker {
     pub(crate) fn run(mut self) -> Result<Load, WorkerError> {
         let preloaded = if self.settings.preload { self.preload() } else { Ok(()) };
         // The others wait for this thread even if it failed.
-        self.shared.barrier.wait();
+        let start = self.shared.clock.begin();
         preloaded?;
-        let start = self.measure()?;
+        let start = self.measure(start)?;
         self.finish(start)?;
         if self.load.ledger.is_some() {
             self.check()?;
@@ -131,7 +131,7 @@ impl Worker {
     }
 
     fn now_ns(&self) -> u64 {
-        u64::try_from(self.shared.origin.elapsed().as_nanos()).expect("less than 500 years")
+        self.shared.clock.now_ns()
     }
 
     fn preload(&mut self) -> Result<(), WorkerError> {
@@ -192,9 +192,9 @@ impl Worker {
     }
 
     /// Returns the time at which the warm-up ended. A thread that is behind its schedule has the timeout to catch up.
-    fn measure(&mut self) -> Result<u64, WorkerError> {
-        let warm_from = self.now_ns();
-        let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("less than 500 years");
+    fn measure(&mut self, start: Start) -> Result<u64, WorkerError> {
+        // A thread that the barrier has released late does not begin with a backlog.
+        let warm_from = self.now_ns().max(start.warm_up_ns);
         let start = warm_from + nanos(self.settings.warm_up);
         let end = start + nanos(self.settings.duration);
         self.load.measure(start..end);
@@ -253,6 +253,7 @@ impl Worker {
         self.load.tally.sent_bytes = self.sent_bytes;
         self.load.tally.received_bytes = self.received_bytes;
         let length_ns = self.now_ns() - start;
+        self.shared.measuring = None;
         // The receiver is gone if the run was aborted.
         self.load.tally.roll_to_end(length_ns, |ended| drop(self.shared.seconds.send(ended)));
         Ok(())
@@ -326,7 +327,7 @@ impl Worker {
             events += 1;
             match event {
                 Event::Received { connection, bytes } => {
-                    let now_ns = u64::try_from(self.shared.origin.elapsed().as_nanos()).expect("less than 500 years");
+                    let now_ns = self.shared.clock.now_ns();
                     // The end of a TLS session is followed by that of its socket.
                     let bytes = self.transport.on_received(connection, bytes).bytes;
                     self.received_bytes += bytes.len() as u64;

@@ -83,7 +83,9 @@ fn warnings(report: &Report) -> String {
     if let Some(reason) = &report.generator.limited {
         html += &format!("<p class=\"warning\">load generator limited: {}</p>\n", escape(reason));
     }
-    for warning in text::failure_warnings(report) {
+    for warning in
+        text::failure_warnings(report).into_iter().chain(text::hiccup_warning(&report.latency, report.hiccups.as_ref()))
+    {
         html += &format!("<p class=\"warning\">{}</p>\n", escape(&warning));
     }
     if let Some(found) = report.verification.as_ref().filter(|found| text::failed(found)) {
@@ -123,10 +125,10 @@ fn seconds(seconds: &[Second]) -> String {
     if seconds.is_empty() {
         return String::new();
     }
-    let head = ["second", "replies", "errors", "p50", "p99", "p99.9", "max"].map(str::to_owned).to_vec();
+    let head = ["second", "replies", "errors", "p50", "p99", "p99.9", "max", "hiccup"].map(str::to_owned).to_vec();
     let row = |second: &Second| {
         let counts = [second.at, second.replies, second.errors].map(count);
-        counts.into_iter().chain(second.figures().map(text::figure)).collect()
+        counts.into_iter().chain(second.figures().map(text::figure)).chain([text::figure(second.hiccup_max)]).collect()
     };
     let rows: Vec<_> = [head].into_iter().chain(seconds.iter().take(SECONDS_MAX).map(row)).collect();
     let rest = match seconds.len().saturating_sub(SECONDS_MAX) {
@@ -175,6 +177,7 @@ fn latency_over_time(seconds: &[Second]) -> Result<String, PageError> {
         line("p99", 1, |second| second.figures()[1]),
         line("p99.9", 2, |second| second.figures()[2]),
         line("max", RED, |second| second.figures()[3]),
+        line("hiccup", 4, |second| second.hiccup_max),
     ];
     let title = "Latency over time";
     let Some((_, (low, high))) = bounds(&lines) else { return Ok(without_points(title)) };

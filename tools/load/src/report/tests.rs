@@ -77,6 +77,7 @@ pub(crate) fn full() -> Report {
         outage_s: None,
         gave_up: false,
         values: None,
+        hiccups: None,
     }
 }
 
@@ -113,6 +114,7 @@ pub(crate) fn empty() -> Report {
         outage_s: None,
         gave_up: false,
         values: None,
+        hiccups: None,
     }
 }
 
@@ -200,7 +202,7 @@ fn a_report_without_later_fields_is_read() {
     assert!(fields.remove("sweep").is_some() && fields.remove("slo_us").is_some());
     assert!(fields.remove("traffic").is_some() && fields.remove("gave_up").is_some());
     assert!(fields.remove("first_errors").is_some() && fields.remove("outage_s").is_some());
-    assert!(fields.remove("values").is_some());
+    assert!(fields.remove("values").is_some() && fields.remove("hiccups").is_some());
     assert_eq!(serde_json::from_value::<Report>(stored).unwrap(), empty());
 }
 
@@ -307,7 +309,7 @@ fn page_of_a_full_report() {
             "<td>6,000/s</td>",
             "<dt>received</dt><dd>2.50 MB/s</dd>",
             "highest rate that meets p99.9 ≤ 5000 µs: 6,000/s",
-            "<tr><td>1</td><td>6,000</td><td>1</td><td>180 µs</td><td>410 µs</td><td>2100 µs</td><td>25.0 ms</td></tr>",
+            "<tr><td>1</td><td>6,000</td><td>1</td><td>180 µs</td><td>410 µs</td><td>2100 µs</td><td>25.0 ms</td><td>–</td></tr>",
         ],
     );
     assert_eq!(page.matches("<svg").count(), 3);
@@ -412,4 +414,29 @@ fn seconds_and_steps_with_few_samples_have_placeholders() {
     assert_eq!(step_cells(&report.sweep[1])[2..5], ["200 µs", "900 µs", NOTHING]);
     assert_all(&text_of(&report), &["– means too few samples", "(judged by the maximum"]);
     assert_all(&page_of(&report), &["<td>410 µs</td><td>–</td><td>25.0 ms</td>", "– means too few samples"]);
+}
+
+#[test]
+fn hiccups_get_a_warning_if_they_can_explain_the_tail() {
+    let tail = |count, p999| Latency { count, p99: 80.0, p999, max: 30_000.0, ..Latency::default() };
+    let mut report = Report { latency: tail(5000, 13_000.0), hiccups: Some(tail(3000, 12_000.0)), ..full() };
+    report.seconds[0].hiccup_max = Some(30_000.0);
+    let row = "machine stalled for 80.0 µs at p99, 12.0 ms at p99.9 and 30.0 ms at most";
+    let warning = "machine stalled for 12.0 ms at p99.9, so the p99.9 of 13.0 ms may not be the server";
+    assert_all(&text_of(&report), &[row, warning]);
+    assert_all(&page_of(&report), &[row, warning, "<td>25.0 ms</td><td>30.0 ms</td></tr>"]);
+    assert!(second_line(&report.seconds[0]).ends_with("p99.9 2100 µs  hiccup 30000 µs"));
+    for (requests, hiccups) in [
+        (tail(5000, 25_000.0), tail(3000, 12_000.0)),
+        (tail(5000, 900.0), tail(3000, 900.0)),
+        (tail(999, 13_000.0), tail(3000, 12_000.0)),
+        (tail(5000, 13_000.0), tail(999, 12_000.0)),
+    ] {
+        assert_eq!(hiccup_warning(&requests, Some(&hiccups)), None);
+    }
+}
+
+#[test]
+fn the_few_replies_after_the_last_whole_second_are_not_shown() {
+    assert!(!Second { at: 3, replies: 2, partial_s: Some(0.0002), ..Second::default() }.is_shown());
 }

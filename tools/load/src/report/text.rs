@@ -18,6 +18,9 @@ pub(crate) const STEP_HEADS: [&str; 7] = ["rate", "throughput", "p50", "p99", "p
 pub(crate) const ALL: &str = "all";
 /// Columns before a value: the longest label and two spaces.
 const LABEL_WIDTH: usize = 14;
+/// Hiccups get a warning if their p99.9 is this share of the requests' p99.9, and at least this many microseconds.
+const HICCUP_SHARE: f64 = 0.5;
+const HICCUP_LEAST_US: f64 = 1000.0;
 
 /// Writes the whole report.
 pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
@@ -30,7 +33,8 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
     if let Some(reason) = &report.generator.limited {
         writeln!(out, "load generator limited: {}", printable(reason))?;
     }
-    for warning in failure_warnings(report) {
+    for warning in failure_warnings(report).into_iter().chain(hiccup_warning(&report.latency, report.hiccups.as_ref()))
+    {
         writeln!(out, "warning: {warning}")?;
     }
     writeln!(out)?;
@@ -86,7 +90,24 @@ pub(crate) fn results(report: &Report) -> Vec<(&'static str, String)> {
     rows.push(("generator", generator));
     rows.push(("verification", report.verification.as_ref().map_or_else(|| "none".to_owned(), verification)));
     rows.extend(report.values.iter().map(|values| ("values", printable(values))));
+    rows.extend(report.hiccups.iter().map(|of| ("hiccups", hiccups(of))));
     rows
+}
+
+fn hiccups(of: &Latency) -> String {
+    let [_, _, p99, p999, _, max] = of.figures().map(figure);
+    format!("the generator's machine stalled for {p99} at p99, {p999} at p99.9 and {max} at most")
+}
+
+/// Warns if the generator's machine stalled enough to explain much of the tail.
+pub(crate) fn hiccup_warning(requests: &Latency, hiccups: Option<&Latency>) -> Option<String> {
+    let p999 = |of: &Latency| Percentile::P999.shown(of.p999, of.count);
+    let tail = p999(requests)?;
+    let stall = p999(hiccups?)?;
+    (stall >= HICCUP_LEAST_US && stall >= tail * HICCUP_SHARE).then(|| {
+        let [stall, tail] = [stall, tail].map(latency);
+        format!("the generator's machine stalled for {stall} at p99.9, so the p99.9 of {tail} may not be the server's")
+    })
 }
 
 fn traffic(of: &Traffic) -> [(&'static str, String); 4] {
@@ -195,8 +216,9 @@ pub(crate) fn write_latencies(out: &mut impl Write, rows: &[Vec<String>]) -> io:
 /// The line of one second. Scripts may read it by position, so new figures go at its end.
 pub(crate) fn second_line(second: &Second) -> String {
     let [p50, p99, p999, max] = second.figures().map(whole_micros);
+    let hiccup = second.hiccup_max.map(|us| format!("  hiccup {us:.0} µs")).unwrap_or_default();
     format!(
-        "{:>4} s {:>9.0}/s  errors {}  p50 {p50} µs  p99 {p99} µs  max {max} µs  p99.9 {p999} µs",
+        "{:>4} s {:>9.0}/s  errors {}  p50 {p50} µs  p99 {p99} µs  max {max} µs  p99.9 {p999} µs{hiccup}",
         second.at + 1,
         second.rate(second.replies),
         second.errors,

@@ -1,5 +1,6 @@
 //! `annulus-load` against servers that misbehave as told.
 
+mod hiccups;
 mod runs;
 mod support;
 mod tortures;

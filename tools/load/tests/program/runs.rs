@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Faults, Server, run, run_on, run_with};
-
-fn number(report: &serde_json::Value, path: &str) -> f64 {
-    report.pointer(path).and_then(serde_json::Value::as_f64).unwrap_or_else(|| panic!("{path} in {report}"))
-}
+use crate::support::{Faults, Server, number, run, run_on, run_with};
 
 #[test]
 fn a_count_of_requests_is_made_and_verified() {

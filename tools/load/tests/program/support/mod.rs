@@ -229,3 +229,8 @@ pub(crate) fn run_on(endpoints: &str, options: &str, templates: &[&str]) -> (Out
     let text = std::fs::read(&json).unwrap_or_else(|_| b"null".to_vec());
     (output, serde_json::from_slice(&text).expect("a report is JSON"))
 }
+
+/// The number at a JSON pointer.
+pub(crate) fn number(report: &serde_json::Value, path: &str) -> f64 {
+    report.pointer(path).and_then(serde_json::Value::as_f64).unwrap_or_else(|| panic!("{path} in {report}"))
+}
