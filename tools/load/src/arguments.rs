@@ -12,6 +12,7 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use self::unused::sends_values;
 use crate::content::{KEY_DIGITS, VALUE_HEADER_BYTES};
+use crate::files;
 use crate::filler::Texture;
 use crate::schedule::Arrivals;
 use crate::settings::{Mode, Settings};
@@ -194,6 +195,11 @@ pub(crate) struct RunArguments {
     /// Write the report as one self-contained page
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Write each second's histograms as an HdrHistogram interval log, tagged by operation
+    ///
+    /// The run then waits up to a second, so that its intervals are whole seconds of the wall clock.
+    #[arg(long, value_name = "FILE", conflicts_with = "slo")]
+    pub hdr_log: Option<PathBuf>,
     /// Do not measure this machine's own stalls, for which a thread wakes every millisecond
     #[arg(long)]
     no_hiccups: bool,
@@ -326,14 +332,17 @@ impl RunArguments {
         Ok(())
     }
 
-    /// Refuses one file for both reports. A device such as /dev/stdout can take both.
+    /// Refuses one file for two outputs.
     fn check_files(&self) -> Result<(), BadOption> {
-        let (Some(json), Some(html)) = (&self.json, &self.html) else { return Ok(()) };
-        let resolve = |path: &PathBuf| {
-            path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.clone())
-        };
-        if resolve(json) == resolve(html) && (json.is_file() || !json.exists()) {
-            return Err(BadOption { option: "html", why: "names the same file as --json".to_owned() });
+        let outputs = [("json", &self.json), ("html", &self.html), ("hdr-log", &self.hdr_log)];
+        for (index, (option, path)) in outputs.iter().enumerate() {
+            for (earlier, other) in &outputs[..index] {
+                if let (Some(path), Some(other)) = (path, other)
+                    && files::is_same(path, other)
+                {
+                    return Err(BadOption { option, why: format!("names the same file as --{earlier}") });
+                }
+            }
         }
         Ok(())
     }
@@ -498,6 +507,7 @@ mod tests {
             ("--closed --max-errors 101", "max-errors"),
             ("--closed --duration 0s", "duration"),
             ("--closed --json z --html ./z", "html"),
+            ("--closed --json z --hdr-log src/../z", "hdr-log"),
             ("--closed --key-prefix longer: --key-bytes 16", "key-bytes"),
             ("--closed --workload hash --verify", "verify"),
             ("--closed --command PING --wait 1", "wait"),

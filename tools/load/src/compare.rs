@@ -13,10 +13,11 @@ use crate::report::text::{self, ALL, NOTHING, count, latency, per_second, percen
 use crate::report::{FORMAT, Latency, Report};
 
 /// Arguments that other lines compare, or that do not change what was measured.
-const COMPARED_ELSEWHERE: [&str; 16] = [
+const COMPARED_ELSEWHERE: [&str; 17] = [
     "--endpoint",
     "--json",
     "--html",
+    "--hdr-log",
     "--rate",
     "--closed",
     "--connections",

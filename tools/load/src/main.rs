@@ -18,11 +18,13 @@ mod connection;
 mod content;
 mod credentials;
 mod endpoints;
+mod files;
 mod filler;
 mod hiccups;
 mod interval;
 mod ledger;
 mod load;
+mod log;
 mod refresh;
 mod reply;
 mod report;
@@ -45,6 +47,7 @@ use clap::Parser;
 
 use arguments::{Arguments, BadOption, Chore, RunArguments};
 use endpoints::Endpoints;
+use log::writer::{Writer, new_run_id};
 use report::Report;
 
 /// Verification found wrong or lost values, or could not read every key.
@@ -80,15 +83,16 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     };
     let first_endpoints = endpoints()?;
     server_build::warn_if_unoptimised(first_endpoints.addresses());
+    let mut log = arguments.hdr_log.as_ref().map(|path| Writer::create(path, &[new_run_id()])).transpose()?;
     let mut report = match arguments.slo {
-        None => run::run(&settings, &first_endpoints, arguments.quiet)?,
+        None => run::run(&settings, &first_endpoints, arguments.quiet, log.as_mut())?,
         Some(slo) => {
             let slo_us = slo.as_secs_f64() * 1e6;
             let mut preloaded = false;
             let mut failure = None;
             let (steps, mut report) = sweep::search(arguments.first_rate(), slo_us, |rate| {
                 let settings = arguments.at_rate(&settings, rate, !std::mem::replace(&mut preloaded, true));
-                run::run(&settings, &endpoints()?, arguments.quiet).inspect(|step| {
+                run::run(&settings, &endpoints()?, arguments.quiet, None).inspect(|step| {
                     if failure.is_none() {
                         failure = step.verification.clone().filter(report::text::failed);
                     }
@@ -104,11 +108,21 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     report.endpoint.clone_from(&arguments.endpoint);
     report.workload = arguments.workload_name(&settings);
     report.values = arguments::sends_values(&settings).then(|| settings.texture.to_string());
+    // A log that failed does not cost the report.
+    let logged = log.map_or(Ok(()), |log| log.finish(&log_warnings(arguments, &report)));
     write_report(arguments, &report)?;
+    logged?;
     let Some((status, reason)) = failure(arguments, &report) else { return Ok(ExitCode::SUCCESS) };
     // Stderr may be closed.
     let _ = writeln!(std::io::stderr(), "annulus-load: {reason}");
     Ok(ExitCode::from(status))
+}
+
+/// The reasons to doubt a run that its histograms do not show.
+fn log_warnings(arguments: &RunArguments, report: &Report) -> Vec<String> {
+    let limited = report.generator.limited.as_ref().map(|reason| format!("load generator limited: {reason}"));
+    let failed = failure(arguments, report).map(|(_, reason)| reason.to_owned());
+    limited.into_iter().chain(failed).collect()
 }
 
 /// The exit status and its reason, unless the run succeeded.

@@ -12,6 +12,7 @@ use crate::clock::{Clock, unix_time};
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
 use crate::load::{Load, UNSENT};
+use crate::log::writer::Writer;
 use crate::report::{FORMAT, Generator, Latency, Report, Second, Traffic, Verification, text};
 use crate::settings::{Mode, Settings};
 use crate::tally::{Tally, histogram, operation_names};
@@ -25,11 +26,16 @@ const CPU_SHARE_MAX: f64 = 0.95;
 const LATENESS_PART: f64 = 0.5;
 const LATENESS_LEAST_US: f64 = 200.0;
 
-/// Runs the load, printing progress every second unless `quiet`.
-pub(crate) fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Result<Report, WorkerError> {
+/// Runs the load, printing progress every second unless `quiet`. The caller finishes the log.
+pub(crate) fn run(
+    settings: &Settings,
+    endpoints: &Endpoints,
+    quiet: bool,
+    mut log: Option<&mut Writer>,
+) -> Result<Report, WorkerError> {
     let started_unix_ms = u64::try_from(unix_time().as_millis()).expect("milliseconds fit");
     // This thread waits for the start too.
-    let clock = Arc::new(Clock::new(settings.threads as usize + 1, settings.warm_up));
+    let clock = Arc::new(Clock::new(settings.threads as usize + 1, settings.warm_up, log.is_some()));
     let measuring = Arc::new(());
     let (to_watch, from_meter) = sync_channel(SECONDS_AHEAD_MAX);
     let mut watch = Watch { workers: Vec::new(), hiccups: from_meter, names: operation_names(&settings.requests) };
@@ -47,6 +53,9 @@ pub(crate) fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Re
         move || hiccups::measure(&clock, start.measured_ns, || workers_measuring.strong_count() > 0, &to_watch);
     let meter = settings.measures_hiccups.then(|| std::thread::spawn(measure));
 
+    if let Some(log) = &mut log {
+        log.begin(start.unix_s);
+    }
     let mut seconds = Vec::new();
     let mut hiccups = histogram();
     for (at, interval) in (0..).zip(watch) {
@@ -56,6 +65,9 @@ pub(crate) fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Re
             let _ = writeln!(std::io::stderr(), "{}", text::second_line(&second));
         }
         seconds.push(second);
+        if let Some(log) = &mut log {
+            log.append(at, &interval);
+        }
         interval::add(&mut hiccups, &interval.hiccups);
     }
     let loads: Result<Vec<Load>, WorkerError> =

@@ -195,6 +195,9 @@ impl Worker {
     fn measure(&mut self, start: Start) -> Result<u64, WorkerError> {
         // A thread that the barrier has released late does not begin with a backlog.
         let warm_from = self.now_ns().max(start.warm_up_ns);
+        while self.now_ns() < warm_from {
+            self.turn(&mut Source::Nothing, Some(warm_from))?;
+        }
         let start = warm_from + nanos(self.settings.warm_up);
         let end = start + nanos(self.settings.duration);
         self.load.measure(start..end);
