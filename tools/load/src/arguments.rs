@@ -77,6 +77,8 @@ pub(crate) enum Chore {
     Run(Box<RunArguments>),
     /// Write while nodes of a cluster are hurt, and check that nothing which was acknowledged is lost
     Torture(Box<Options>),
+    /// Add up the interval logs of several generators, by the wall clock
+    Merge(crate::merge::Options),
     /// Print the ratios of two reports, B over A
     Compare {
         /// The base

@@ -50,10 +50,18 @@ fn read(path: &Path) -> Result<String, String> {
 }
 
 impl Credentials {
+    /// Whether any of the flags was given.
+    pub(crate) fn is_given(&self) -> bool {
+        self.has_tls() || self.user.is_some()
+    }
+
+    fn has_tls(&self) -> bool {
+        self.tls || self.cacert.is_some() || self.cert.is_some() || self.sni.is_some()
+    }
+
     /// Reads the files, and makes [`open`] use them. The error names the file.
     pub(crate) fn install(self) -> Result<(), String> {
-        let has_tls = self.tls || self.cacert.is_some() || self.cert.is_some() || self.sni.is_some();
-        let connector = has_tls.then(|| self.connector()).transpose()?;
+        let connector = self.has_tls().then(|| self.connector()).transpose()?;
         let password = std::env::var(PASSWORD_VARIABLE).ok().or(self.user.as_ref().map(|_| String::new()));
         let login = password.map(|password| {
             let mut command = Vec::new();

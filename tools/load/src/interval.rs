@@ -44,6 +44,16 @@ impl Interval {
         }
     }
 
+    /// Adds the errors and histograms of another interval, but not its length.
+    pub(crate) fn add_counts(&mut self, other: Self) {
+        self.errors += other.errors;
+        add(&mut self.all, &other.all);
+        add(&mut self.hiccups, &other.hiccups);
+        for (name, latencies) in other.operations {
+            self.add_operation(&name, latencies);
+        }
+    }
+
     /// Adds latencies to one operation, but not to `all`.
     pub(crate) fn add_operation(&mut self, name: &str, latencies: Histogram<u64>) {
         match self.operations.entry(name.to_owned()) {

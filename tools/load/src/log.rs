@@ -19,6 +19,7 @@
 //! Invariant: every interval begins at a whole second of the wall clock, so that the logs of several generators add up
 //! exactly. Only a complete log has the last line.
 
+pub(crate) mod reader;
 pub(crate) mod writer;
 
 /// The tag of the machine's stalls. No operation has it, because their names are in lower case.

@@ -25,6 +25,7 @@ mod interval;
 mod ledger;
 mod load;
 mod log;
+mod merge;
 mod refresh;
 mod reply;
 mod report;
@@ -59,9 +60,16 @@ const EXIT_MISSED: u8 = 4;
 
 fn main() -> ExitCode {
     let Arguments { chore, credentials } = Arguments::parse();
+    let has_credentials = credentials.is_given();
     let result = credentials.install().map_err(Into::into).and_then(|()| match chore {
         Chore::Run(arguments) => run(&arguments),
         Chore::Torture(options) => torture::run(&options),
+        Chore::Merge(_) if has_credentials => {
+            Err("merge connects to no server, so it takes no option of TLS or a login".into())
+        }
+        Chore::Merge(options) => {
+            merge::run(&options, &mut std::io::stdout().lock()).map(|()| ExitCode::SUCCESS).map_err(Into::into)
+        }
         Chore::Compare { a, b } => {
             compare::run(&a, &b, &mut std::io::stdout().lock()).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }

@@ -29,6 +29,11 @@ pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(LEAST_NS, MOST_NS, DIGITS).expect("the bounds and digits are constants that fit")
 }
 
+/// Whether a histogram from a file has the range and the precision of [`histogram`].
+pub(crate) fn has_our_bounds(other: &Histogram<u64>) -> bool {
+    (other.low(), other.high(), other.sigfig()) == (LEAST_NS, MOST_NS, DIGITS)
+}
+
 /// The names of the operations, by [`Operation::index`].
 pub(crate) fn operation_names(requests: &[Request]) -> Vec<String> {
     Operation::NAMES.map(str::to_owned).into_iter().chain(requests.iter().map(|request| request.name.clone())).collect()

@@ -104,7 +104,7 @@ fn facts(report: &Report) -> String {
 
 /// The table of latencies.
 fn latencies(report: &Report) -> String {
-    let rows = text::latency_rows(report);
+    let rows = text::latency_rows(&report.latency, &report.operations);
     let note = text::placeholder_note(&rows).map(|note| format!("<p>{note}</p>\n")).unwrap_or_default();
     table(&rows) + &note
 }

@@ -314,7 +314,7 @@ fn page_of_a_full_report() {
     );
     assert_eq!(page.matches("<svg").count(), 3);
     assert_eq!(page.matches("<polyline").count() - axes(&page), 4 + 2 + 2, "one line per figure");
-    for cell in latency_rows(&report).iter().flatten() {
+    for cell in latency_rows(&report.latency, &report.operations).iter().flatten() {
         assert_all(&page, &[cell]);
     }
 }

@@ -3,6 +3,7 @@
 //! This is not the stored format. Invariant: text from a server or a file is printed without control characters, and
 //! every caveat (a limited generator, failed checks, errors) is printed.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,9 +25,7 @@ const HICCUP_LEAST_US: f64 = 1000.0;
 
 /// Writes the whole report.
 pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
-    for (label, value) in settings(report).into_iter().chain(results(report)) {
-        writeln!(out, "{label:<LABEL_WIDTH$}{value}")?;
-    }
+    write_facts(out, settings(report).into_iter().chain(results(report)))?;
     for example in report.verification.iter().flat_map(|found| &found.examples) {
         writeln!(out, "  {}", printable(example))?;
     }
@@ -38,7 +37,7 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "warning: {warning}")?;
     }
     writeln!(out)?;
-    write_latencies(out, &latency_rows(report))?;
+    write_latencies(out, &latency_rows(&report.latency, &report.operations))?;
     if report.sweep.is_empty() {
         return Ok(());
     }
@@ -47,6 +46,14 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
     let rows: Vec<_> = [head].into_iter().chain(report.sweep.iter().map(step_cells)).collect();
     write_table(out, &rows)?;
     sweep_result(report).map_or(Ok(()), |line| writeln!(out, "{line}"))
+}
+
+/// Writes labels and their values in two columns.
+pub(crate) fn write_facts(
+    out: &mut impl Write,
+    facts: impl IntoIterator<Item = (&'static str, String)>,
+) -> io::Result<()> {
+    facts.into_iter().try_for_each(|(label, value)| writeln!(out, "{label:<LABEL_WIDTH$}{value}"))
 }
 
 /// The run's settings, as labels and values.
@@ -188,11 +195,11 @@ pub(crate) fn verification(found: &Verification) -> String {
 }
 
 /// The table of latencies, its head first: all operations, then each.
-pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
+pub(crate) fn latency_rows(all: &Latency, operations: &BTreeMap<String, Latency>) -> Vec<Vec<String>> {
     let row = |name: &str, latency: &Latency| [printable(name)].into_iter().chain(latency_cells(latency)).collect();
     let mut rows = vec![["latency"].into_iter().chain(LATENCY_HEADS).map(str::to_owned).collect()];
-    rows.push(row(ALL, &report.latency));
-    rows.extend(report.operations.iter().map(|(name, latency)| row(name, latency)));
+    rows.push(row(ALL, all));
+    rows.extend(operations.iter().map(|(name, latency)| row(name, latency)));
     rows
 }
 
@@ -319,7 +326,7 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// A number followed by a singular or plural noun.
-fn counted(number: u64, noun: &str) -> String {
+pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
