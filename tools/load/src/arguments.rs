@@ -16,6 +16,7 @@ use crate::files;
 use crate::filler::Texture;
 use crate::schedule::Arrivals;
 use crate::settings::{Mode, Settings};
+use crate::tally::{COARSE_DIGITS, DIGITS};
 use crate::template::presets::Preset;
 use crate::template::{KeyPattern, Request, Template};
 use crate::torture::options::Options;
@@ -308,6 +309,7 @@ impl RunArguments {
             duration: within_times("duration", self.duration.unwrap_or(unless_told))?,
             count: self.count,
             measures_hiccups: !self.no_hiccups,
+            second_digits: if self.hdr_log.is_some() { DIGITS } else { COARSE_DIGITS },
             seed: self.seed,
             timeout: within_times("timeout", self.timeout)?,
             silence_max: (self.count.is_some() && self.duration.is_none())

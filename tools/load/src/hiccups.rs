@@ -12,7 +12,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use crate::clock::{Clock, SECOND_NS};
-use crate::tally::histogram;
+use crate::tally::histogram_of;
 
 /// The time between ticks. It is no round number, so that ticks do not fall on the due times of a constant rate. It is
 /// below a millisecond, so that each second has enough samples for p99.9.
@@ -28,14 +28,15 @@ struct Meter {
 }
 
 impl Meter {
-    fn new(start_ns: u64) -> Self {
-        Self { start_ns, tick_ns: start_ns, at: 0, second: histogram() }
+    fn new(start_ns: u64, digits: u8) -> Self {
+        Self { start_ns, tick_ns: start_ns, at: 0, second: histogram_of(digits) }
     }
 
     /// Records the ticks up to now. Like a reply, a stall belongs to the second in which it ends.
     fn wake(&mut self, now_ns: u64, mut ended: impl FnMut(Histogram<u64>)) {
         while self.at < now_ns.saturating_sub(self.start_ns) / SECOND_NS {
-            ended(std::mem::replace(&mut self.second, histogram()));
+            let next = Histogram::new_from(&self.second);
+            ended(std::mem::replace(&mut self.second, next));
             self.at += 1;
         }
         while self.tick_ns <= now_ns {
@@ -49,6 +50,7 @@ impl Meter {
 pub(crate) fn measure(
     clock: &Clock,
     start_ns: u64,
+    digits: u8,
     is_measuring: impl Fn() -> bool,
     seconds: &SyncSender<Histogram<u64>>,
 ) {
@@ -56,7 +58,7 @@ pub(crate) fn measure(
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     // The receiver is gone once it has the last second of the run.
     let send = |second| drop(seconds.send(second));
-    let mut meter = Meter::new(start_ns);
+    let mut meter = Meter::new(start_ns, digits);
     while is_measuring() {
         std::thread::sleep(Duration::from_nanos(meter.tick_ns.saturating_sub(clock.now_ns()).min(TICK_NS)));
         meter.wake(clock.now_ns(), send);
@@ -71,7 +73,7 @@ mod tests {
     #[test]
     fn a_stall_counts_for_every_tick_that_it_delays() {
         let start_ns = 5 * SECOND_NS;
-        let mut meter = Meter::new(start_ns);
+        let mut meter = Meter::new(start_ns, 3);
         let mut seconds = Vec::new();
         meter.wake(start_ns - 1, |_| panic!("the warm-up has no seconds"));
         for tick in 0..900 {

@@ -1,6 +1,6 @@
 //! One second of several threads or generators, with its full histograms.
 //!
-//! Invariant: all histograms have the bounds of [`histogram`], so adding them loses nothing.
+//! Invariant: its histograms and those added to them have the same bounds and digits, so adding them loses nothing.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 
 use crate::clock::SECOND_NS;
 use crate::report::{Percentile, Second, micros};
-use crate::tally::{SecondTally, histogram};
+use crate::tally::{DIGITS, SecondTally, histogram_of};
 
 /// What happened in one second. Latencies are in nanoseconds.
 #[derive(Debug)]
@@ -27,9 +27,15 @@ pub(crate) struct Interval {
 }
 
 impl Interval {
-    /// An empty one.
+    /// An empty one with the precision of a log.
     pub(crate) fn new() -> Self {
-        Self { length_ns: 0, errors: 0, all: histogram(), operations: BTreeMap::new(), hiccups: histogram() }
+        Self::with_digits(DIGITS)
+    }
+
+    /// An empty one with so many significant digits.
+    pub(crate) fn with_digits(digits: u8) -> Self {
+        let all = histogram_of(digits);
+        Self { length_ns: 0, errors: 0, all, operations: BTreeMap::new(), hiccups: histogram_of(digits) }
     }
 
     /// Adds one thread's second. `names` has the name of each operation.

@@ -15,7 +15,7 @@ use crate::load::{Load, UNSENT};
 use crate::log::writer::Writer;
 use crate::report::{FORMAT, Generator, Latency, Report, Second, Traffic, Verification, text};
 use crate::settings::{Mode, Settings};
-use crate::tally::{Tally, histogram, operation_names};
+use crate::tally::{Tally, histogram_of, operation_names};
 use crate::watch::{SECONDS_AHEAD_MAX, Watch};
 use crate::worker::{Shared, Worker, WorkerError};
 use crate::{hiccups, interval};
@@ -38,7 +38,9 @@ pub(crate) fn run(
     let clock = Arc::new(Clock::new(settings.threads as usize + 1, settings.warm_up, log.is_some()));
     let measuring = Arc::new(());
     let (to_watch, from_meter) = sync_channel(SECONDS_AHEAD_MAX);
-    let mut watch = Watch { workers: Vec::new(), hiccups: from_meter, names: operation_names(&settings.requests) };
+    let digits = settings.second_digits;
+    let mut watch =
+        Watch { workers: Vec::new(), hiccups: from_meter, names: operation_names(&settings.requests), digits };
     let mut workers = Vec::new();
     for thread in 0..settings.threads {
         let (seconds, from_worker) = sync_channel(SECONDS_AHEAD_MAX);
@@ -50,14 +52,14 @@ pub(crate) fn run(
     let workers_measuring = Arc::downgrade(&measuring);
     drop(measuring);
     let measure =
-        move || hiccups::measure(&clock, start.measured_ns, || workers_measuring.strong_count() > 0, &to_watch);
+        move || hiccups::measure(&clock, start.measured_ns, digits, || workers_measuring.strong_count() > 0, &to_watch);
     let meter = settings.measures_hiccups.then(|| std::thread::spawn(measure));
 
     if let Some(log) = &mut log {
         log.begin(start.unix_s);
     }
     let mut seconds = Vec::new();
-    let mut hiccups = histogram();
+    let mut hiccups = histogram_of(digits);
     for (at, interval) in (0..).zip(watch) {
         let second = interval.report(at);
         if !quiet && second.is_shown() {
@@ -99,7 +101,7 @@ fn spawn_worker(
 }
 
 fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_unix_ms: u64) -> Report {
-    let mut tally = Tally::new(settings.requests.len());
+    let mut tally = Tally::new(settings.requests.len(), settings.second_digits);
     loads.iter().for_each(|load| tally.add(&load.tally));
     let elapsed_s = tally.elapsed_ns as f64 / 1e9;
     let replies = tally.replies();

@@ -64,6 +64,8 @@ pub(crate) struct Settings {
     pub count: Option<u64>,
     /// Run the hiccup meter.
     pub measures_hiccups: bool,
+    /// The significant digits of each second's histograms.
+    pub second_digits: u8,
     /// Random seed.
     pub seed: u64,
     /// How long the last replies are waited for.

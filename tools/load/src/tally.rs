@@ -21,12 +21,20 @@ const OUTAGE_MIN_NS: u64 = 100_000_000;
 /// Resolution and maximum of the latency histograms, in nanoseconds.
 const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
-/// Their significant decimal digits.
-const DIGITS: u8 = 3;
+/// The significant decimal digits of a whole run's histograms, and of those in a log.
+pub(crate) const DIGITS: u8 = 3;
+/// Those of seconds that are not logged. Their histograms are seven times smaller, so adding them up takes less time
+/// from a worker on the same CPU.
+pub(crate) const COARSE_DIGITS: u8 = 2;
 
 /// An empty histogram of latencies.
 pub(crate) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(LEAST_NS, MOST_NS, DIGITS).expect("the bounds and digits are constants that fit")
+    histogram_of(DIGITS)
+}
+
+/// An empty histogram of latencies with so many significant digits.
+pub(crate) fn histogram_of(digits: u8) -> Histogram<u64> {
+    Histogram::new_with_bounds(LEAST_NS, MOST_NS, digits).expect("the bounds and digits are constants that fit")
 }
 
 /// Whether a histogram from a file has the range and the precision of [`histogram`].
@@ -89,11 +97,12 @@ pub(crate) struct Tally {
     /// Measured time.
     pub elapsed_ns: u64,
     second: SecondTally,
+    second_digits: u8,
 }
 
 impl Tally {
-    /// An empty tally for a workload with so many templates.
-    pub(crate) fn new(templates: usize) -> Self {
+    /// An empty tally for a workload with so many templates, whose seconds have so many significant digits.
+    pub(crate) fn new(templates: usize, second_digits: u8) -> Self {
         Self {
             due: 0,
             errors: BTreeMap::new(),
@@ -110,6 +119,7 @@ impl Tally {
             busy_ns: 0,
             elapsed_ns: 0,
             second: SecondTally::new(0, Operation::NAMES.len() + templates),
+            second_digits,
         }
     }
 
@@ -122,7 +132,9 @@ impl Tally {
     /// A request was answered.
     pub(crate) fn reply(&mut self, operation: Operation, latency_ns: u64) {
         self.latencies[operation.index()].saturating_record(latency_ns);
-        self.second.latencies[operation.index()].get_or_insert_with(histogram).saturating_record(latency_ns);
+        self.second.latencies[operation.index()]
+            .get_or_insert_with(|| histogram_of(self.second_digits))
+            .saturating_record(latency_ns);
     }
 
     /// Counts a failed request. `kind` is one word.
@@ -221,8 +233,8 @@ mod tests {
 
     #[test]
     fn threads_add_up() {
-        let mut first = Tally::new(0);
-        let mut second = Tally::new(0);
+        let mut first = Tally::new(0, DIGITS);
+        let mut second = Tally::new(0, DIGITS);
         (0..100).for_each(|at| first.reply(Operation::Read, 1_000 * (at + 1)));
         second.reply(Operation::Update, 5_000_000);
         second.error("OOM");
@@ -235,7 +247,7 @@ mod tests {
 
     #[test]
     fn kinds_of_errors_are_bounded() {
-        let mut tally = Tally::new(0);
+        let mut tally = Tally::new(0, DIGITS);
         (0..100).for_each(|kind| tally.error(&format!("E{kind}")));
         assert_eq!(tally.error_count(), 100);
         assert_eq!(tally.errors.len(), ERROR_KINDS_MAX + 1);

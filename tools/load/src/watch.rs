@@ -22,6 +22,8 @@ pub(crate) struct Watch {
     pub hiccups: Receiver<Histogram<u64>>,
     /// The name of each operation.
     pub names: Vec<String>,
+    /// The significant digits of the histograms that the threads send.
+    pub digits: u8,
 }
 
 impl Iterator for Watch {
@@ -38,7 +40,7 @@ impl Iterator for Watch {
         if seconds.is_empty() {
             return None;
         }
-        let mut interval = Interval::new();
+        let mut interval = Interval::with_digits(self.digits);
         for second in seconds {
             interval.add_thread(second, &self.names);
         }
@@ -54,25 +56,26 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use super::*;
-    use crate::tally::{Tally, operation_names};
+    use crate::tally::{DIGITS, Tally, operation_names};
     use crate::workload::Operation;
 
     #[test]
     fn seconds_add_up_and_go_on_after_a_thread_has_ended() {
         let (to_first, first) = channel();
         let (to_second, second) = channel();
-        let mut tally = Tally::new(0);
+        let mut tally = Tally::new(0, DIGITS);
         (0..100).for_each(|at| tally.reply(Operation::Read, 1_000 * (at + 1)));
         tally.roll(2, |ended| to_first.send(ended).unwrap());
         (0..100).for_each(|_| tally.reply(Operation::Read, 1_000));
         tally.roll_to_end(2_250_000_000, |ended| to_first.send(ended).unwrap());
-        let mut tally = Tally::new(0);
+        let mut tally = Tally::new(0, DIGITS);
         tally.reply(Operation::Update, 5_000_000);
         tally.error("OOM");
         tally.roll_to_end(500_000_000, |ended| to_second.send(ended).unwrap());
 
         // The workers' channels stay open, as they do during the final check of the keys.
-        let watch = Watch { workers: vec![first, second], hiccups: channel().1, names: operation_names(&[]) };
+        let watch =
+            Watch { workers: vec![first, second], hiccups: channel().1, names: operation_names(&[]), digits: DIGITS };
         let intervals: Vec<_> = watch.collect();
         assert_eq!(Vec::from_iter(intervals[0].operations.keys()), ["read", "update"]);
         let seconds: Vec<_> = (0..).zip(&intervals).map(|(at, interval)| interval.report(at)).collect();
