@@ -63,6 +63,7 @@ pub(crate) fn measure(
         std::thread::sleep(Duration::from_nanos(meter.tick_ns.saturating_sub(clock.now_ns()).min(TICK_NS)));
         meter.wake(clock.now_ns(), send);
     }
+    meter.wake(clock.now_ns(), send);
     send(meter.second);
 }
 

@@ -8,7 +8,7 @@ use std::sync::mpsc::Receiver;
 use hdrhistogram::Histogram;
 
 use crate::clock::SECOND_NS;
-use crate::interval::Interval;
+use crate::interval::{Interval, add};
 use crate::tally::SecondTally;
 
 /// The seconds that a thread may be ahead of the watch. If the output blocks for longer, the thread waits.
@@ -44,8 +44,10 @@ impl Iterator for Watch {
         for second in seconds {
             interval.add_thread(second, &self.names);
         }
-        if let Ok(hiccups) = self.hiccups.recv() {
-            interval.hiccups = hiccups;
+        // A stall that outlasts the run belongs to its last second.
+        let meter_seconds = if self.workers.is_empty() { usize::MAX } else { 1 };
+        for hiccups in self.hiccups.iter().take(meter_seconds) {
+            add(&mut interval.hiccups, &hiccups);
         }
         Some(interval)
     }
