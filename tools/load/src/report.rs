@@ -82,7 +82,8 @@ pub(crate) struct Report {
     /// The run ended before its count, because the server had stopped replying.
     #[serde(default)]
     pub gave_up: bool,
-    /// What the written values consisted of. It is `None` without values, and in older reports, whose values were equal.
+    /// What the written values consisted of. It is `None` without values, and in older reports, whose values were
+    /// all equal.
     #[serde(default)]
     pub values: Option<String>,
     /// How late a sleeping thread woke on the generator's machine, if that was measured.

@@ -120,8 +120,8 @@ impl Reader {
         loop {
             let Some(line) = self.read_line()? else {
                 return Err(self.bad(format!(
-                    "the log is truncated after this line, or its run has not ended; to merge it anyway, append the line \
-                     `#[End: {} histograms]`",
+                    "the log is truncated after this line, or its run has not ended; to merge it anyway, append the \
+                     line `#[End: {} histograms]`",
                     self.histograms
                 )));
             };

@@ -19,7 +19,8 @@ impl Files {
         self.0.path().join(name)
     }
 
-    /// Writes and returns a log of 15 lines. Each of its two seconds has 500 replies of this latency, a hiccup and an error.
+    /// Writes and returns a log of 15 lines. Each of its two seconds has 500 replies of this latency, a hiccup and an
+    /// error.
     fn log(&self, name: &str, start_s: u64, operation: &str, latency_ns: u64) -> String {
         let mut log = Writer::create(&self.path(name), &[name.to_owned()]).unwrap();
         log.begin(start_s);
