@@ -159,7 +159,7 @@ fn start(
 }
 
 fn common(endpoints: &str, keys: u64) -> Vec<String> {
-    strings(&["run", "--endpoint", endpoints, "--threads", "1", "--keys", &keys.to_string()])
+    strings(&["run", "--no-hiccups", "--endpoint", endpoints, "--threads", "1", "--keys", &keys.to_string()])
 }
 
 fn closed(connections: u32, pipeline: u32) -> Vec<String> {
@@ -286,7 +286,7 @@ mod tests {
             extra: Vec::new(),
         };
         let words = load.arguments("127.0.0.1:99", "r.json").join(" ");
-        let wanted = "run --endpoint 127.0.0.1:99 --threads 1 --keys 7 --workload get --value-bytes 100 --closed \
+        let wanted = "run --no-hiccups --endpoint 127.0.0.1:99 --threads 1 --keys 7 --workload get --value-bytes 100 --closed \
                       --connections 8 --pipeline 2 --distribution uniform --seed 3 --warm-up 300ms --duration 4s --quiet \
                       --json r.json";
         assert_eq!(words, wanted);
