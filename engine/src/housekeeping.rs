@@ -228,9 +228,7 @@ impl<D: Disk> Engine<D> {
             }
         }
         [SMALL, LARGE].into_iter().for_each(|instance| self.trim_spares(instance));
-        if !self.admission.has_clients() && !self.closing && self.lacks_kept_segment() {
-            self.want_segment(usize::from(SMALL));
-        }
+        self.complete_idle_log();
     }
 
     fn set_disk_level(&mut self, level: DiskLevel) {

@@ -23,6 +23,8 @@ pub(crate) struct WriteAheadLog<F> {
     pub(crate) preparing: [bool; 2],
     /// The log of small records gets all its segments in advance.
     is_preallocated: bool,
+    /// The checks of the disk since the core last had clients.
+    idle_checks: u64,
     pub(crate) next_segment_number: u32,
     /// Per instance: the newest commit that is written without waiting for the interval.
     pub(crate) hurried: [Option<Commit>; 2],
@@ -49,6 +51,7 @@ impl<F: File> WriteAheadLog<F> {
             identity,
             preparing: [false; 2],
             is_preallocated: false,
+            idle_checks: 0,
             hurried: [None; 2],
             last_records_us: [None; 2],
             atomic: AtomicFrames::default(),

@@ -15,6 +15,8 @@ use crate::engine::Engine;
 const SPARE_SEGMENTS: u64 = 2;
 /// A log is allocated in advance only if the disk has room for this many times the logs of all cores.
 const FREE_SPACE_TIMES: u64 = 4;
+/// Clients often come soon after a start, or after a short break. So a core is idle only after this many checks of the disk.
+const IDLE_CHECKS_MIN: u64 = 10;
 
 impl Config {
     /// The bytes of the segments that an instance keeps even if it does not use them.
@@ -38,8 +40,16 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
+    /// Preallocates one more segment if the core has had no clients for a while. Call it at each check of the disk.
+    pub(crate) fn complete_idle_log(&mut self) {
+        self.wal.idle_checks = if self.admission.has_clients() { 0 } else { self.wal.idle_checks + 1 };
+        if self.wal.idle_checks > IDLE_CHECKS_MIN && !self.closing && self.lacks_kept_segment() {
+            self.want_segment(usize::from(SMALL));
+        }
+    }
+
     /// Whether the log should get another segment although no write needs it yet.
-    pub(crate) fn lacks_kept_segment(&self) -> bool {
+    fn lacks_kept_segment(&self) -> bool {
         let kept_bytes = self.config.kept_log_bytes(SMALL);
         self.wal.is_preallocated
             && self.wal.allocated_bytes(SMALL) + self.config.segment_bytes(SMALL) <= kept_bytes

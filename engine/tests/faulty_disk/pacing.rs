@@ -223,9 +223,9 @@ fn a_start_without_time_completes_the_log_when_no_client_is_there() {
     block_on(replica.engine.preallocate_log(|| false)).unwrap();
     assert_eq!(replica.statistics().log_segments, 1);
     (0..20_000).for_each(|_| replica.pass_millisecond());
-    assert!(replica.statistics().log_segments <= 2, "only the first tick does not know of the clients");
+    assert_eq!(replica.statistics().log_segments, 1);
     replica.clients = Clients::Absent;
-    (0..20_000).for_each(|_| replica.pass_millisecond());
+    (0..30_000).for_each(|_| replica.pass_millisecond());
     assert_eq!(replica.statistics().log_segments, 10);
 }
 
