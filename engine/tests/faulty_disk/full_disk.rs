@@ -103,9 +103,19 @@ impl History {
 
 #[test]
 fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
+    (1..=12).for_each(keep_clocks_on_full_disk);
+}
+
+fn keep_clocks_on_full_disk(seed: u64) {
     let disk = MemoryDisk::new(1);
     disk.set_total_bytes(4_000 << 10);
-    let mut history = History { node: Node::new(disk, 1, Durability::Sync), random: Random(1), next: 0 };
+    let mut node = Node::closed(disk, Durability::Sync);
+    // The reserve is a quarter of a segment. As in production, it must be much larger than a frame.
+    (node.limits.segment_bytes_min, node.limits.segment_bytes_max) = (128 << 10, 128 << 10);
+    node.limits.large_segment_bytes_min = 128 << 10;
+    node.limits.waiting_bytes_max = 128 << 10;
+    node.open(1, None).unwrap();
+    let mut history = History { node, random: Random(seed), next: 0 };
     history.fill();
     let core = &mut history.node.cores[0];
     assert!(core.is_quiet() && !core.takes_values());
@@ -118,7 +128,7 @@ fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
         assert!(history.node.cores[0].keep_clock(clock));
         kept += 1;
     }
-    assert!(kept > 0, "a delete in a cluster needs a promise");
+    assert!(kept > 0, "a delete in a cluster needs a promise; seed {seed}\n{}", history.state());
     let some: Vec<Vec<u8>> = history.node.expected_keys().into_iter().take(5).collect();
     history.delete(some, "the last blocks are for deletes");
 }

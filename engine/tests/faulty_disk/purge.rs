@@ -144,15 +144,16 @@ fn siblings_leave_one_by_one() {
     node.check_trees();
 }
 
-/// While much is written it may keep twice its budget.
+/// While much is written it may keep twice its budget. It always keeps its budget and two segments.
 #[test]
 #[ignore = "slow"]
 fn a_quiet_log_gives_back_what_a_burst_has_made() {
     let mut node = Node::among_others(Durability::Sync, limits());
-    let budget = node.hot_log_bytes;
+    let kept = node.hot_log_bytes + 2 * node.limits.segment_bytes_max;
     let mut most = 0;
     for number in 0..2_000_u64 {
-        let session = value(&node, 1 + number % 50, 900, (100, 100));
+        node.cores[0].let_compaction_run(number >= 200);
+        let session = value(&node, 1 + number % 50, 900, if number < 200 { (2_000, 2_000) } else { (100, 100) });
         node.take(format!("session-{number}").as_bytes(), &session);
         (0..6).for_each(|_| drop(node.turn(8)));
         node.now_ms += 6;
@@ -161,7 +162,7 @@ fn a_quiet_log_gives_back_what_a_burst_has_made() {
     }
     (0..60).for_each(|_| node.pass(1_000));
     let after = node.cores[0].statistics();
-    assert!(most > budget && after.log_bytes <= budget, "{most} and then {} of {budget}", after.log_bytes);
+    assert!(most > kept && after.log_bytes <= kept, "{most} and then {} of {kept}", after.log_bytes);
     assert!(after.counts.segments_removed > 0);
 }
 

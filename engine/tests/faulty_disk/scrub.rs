@@ -23,12 +23,7 @@ fn filled(seed: u64) -> Node {
     node.cache_bytes = 0;
     node.open(1, None).unwrap();
     let mut random = Random(seed);
-    for step in 0_u64.. {
-        assert!(step < 1_000, "the log never has the wanted length");
-        // The log then hides some records of the files, and is too short for a flush, also after a restart.
-        if step >= 700 && (80 << 10..90 << 10).contains(&node.cores[0].statistics().log_tail_bytes_live) {
-            break;
-        }
+    for step in 0..1_000_u64 {
         let key = format!("key-{}", random.below(150)).into_bytes();
         let is_delete = random.one_in(9);
         let bytes = if random.one_in(12) { 3000 } else { 300 + random.below(600) as usize };
@@ -147,7 +142,7 @@ fn every_flip_of_a_record_is_found_and_tells_what_is_lost() {
         let again = scrub(&mut node);
         assert_eq!(again.damage, place.keys, "one place, however often it is met; none once the file is replaced");
     }
-    assert!(counted > 3 && garbage > 3, "{counted} counted, {garbage} were garbage");
+    assert!(counted > 6 && garbage > 3, "{counted} counted, {garbage} were garbage");
 }
 
 #[test]

@@ -243,7 +243,12 @@ fn a_transfer_goes_on_where_a_compaction_has_put_the_records() {
             if requests == stop {
                 let counts = |from: &Objects| from.node.cores[0].statistics().counts.compactions;
                 let before = counts(&from);
-                churn(&mut from, 800);
+                // A position is followed through one compaction. After a second one the transfer starts over.
+                for _ in 0..100 {
+                    if counts(&from) == before {
+                        churn(&mut from, 30);
+                    }
+                }
                 from.settle_all();
                 compactions += counts(&from) - before;
             }

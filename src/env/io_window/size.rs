@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn slow_commits_halve_the_window_and_quick_ones_add_an_eighth() {
-        assert_eq!(sizes([(300, 3), (300, 4), (300, 4), (300, 4), (300, 0)], Duration::ZERO), [72, 36, 16, 16, 20]);
+        assert_eq!(sizes([(300, 3), (300, 4), (300, 0), (300, 4), (300, 4)], Duration::ZERO), [72, 36, 40, 20, 16]);
         assert_eq!(sizes([(300, 0); 40], Duration::ZERO).last(), Some(&4_096));
     }
 
