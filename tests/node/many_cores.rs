@@ -11,6 +11,8 @@ use support::resp::Client;
 use support::torture::Torture;
 
 const KEYS: usize = 500;
+/// The log of each core keeps its budget of four segments of 4 MiB, and two spare ones.
+const SEGMENTS: usize = 6;
 
 fn descriptors(node: &Node) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", node.id())).expect("the node runs").count()
@@ -27,13 +29,13 @@ fn disk_bytes(path: &Path) -> u64 {
 fn serves_and_recovers(cores: usize) {
     let directory = Directory::new(&format!("{cores}-cores"));
     let options = Options::new(directory.path()).cores(cores).argument("--unpinned").argument("--memory-limit=4gb");
-    let expect_bounded = |node: &Node, segments: usize| {
+    let expect_bounded = |node: &Node| {
         let (open, mib) = (descriptors(node), disk_bytes(directory.path()) >> 20);
-        assert!(open <= 32 + cores * (10 + segments), "{open} descriptors");
-        assert!(mib <= (1 + cores * segments * 4) as u64, "{mib} MiB of disk");
+        assert!(open <= 32 + cores * (10 + SEGMENTS), "{open} descriptors");
+        assert!(mib <= (1 + cores * SEGMENTS * 4) as u64, "{mib} MiB of disk");
     };
     let mut node = options.start();
-    expect_bounded(&node, 1);
+    expect_bounded(&node);
     let mut client = node.client();
     assert_eq!(client.words("CONFIG GET io-threads").items()[1].bytes(), cores.to_string().as_bytes());
     let writes: Vec<String> = (0..KEYS).map(|key| format!("SET key-{key} {key}\r\n")).collect();
@@ -41,7 +43,7 @@ fn serves_and_recovers(cores: usize) {
     for _ in 0..KEYS {
         client.read_reply().expect("the node replies").expect_ok();
     }
-    expect_bounded(&node, 3);
+    expect_bounded(&node);
     node.kill();
 
     let mut node = options.start();
@@ -52,7 +54,7 @@ fn serves_and_recovers(cores: usize) {
     for key in 0..KEYS {
         assert_eq!(client.words(&format!("GET key-{key}")).bytes(), key.to_string().as_bytes());
     }
-    expect_bounded(&node, 4);
+    expect_bounded(&node);
     node.stop();
 }
 

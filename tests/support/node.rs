@@ -137,8 +137,8 @@ impl Options {
         if !is_given("--demote-when-slow") {
             command.args(["--demote-when-slow", "false"]);
         }
-        // A new node writes its whole log before it serves.
-        if !["--hot-log-bytes", "--cores", "--config"].into_iter().any(is_given) {
+        // A new node writes its whole log before it serves. With eight cores or more, the default is no larger than this.
+        if self.cores < 8 && !["--hot-log-bytes", "--cores", "--config"].into_iter().any(is_given) {
             command.args(["--hot-log-bytes", &format!("{}mb", 32 * self.cores)]);
         }
         if !is_given("--http") {

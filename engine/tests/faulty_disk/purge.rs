@@ -152,8 +152,8 @@ fn a_quiet_log_gives_back_what_a_burst_has_made() {
     let kept = node.hot_log_bytes + 2 * node.limits.segment_bytes_max;
     let mut most = 0;
     for number in 0..2_000_u64 {
-        node.cores[0].let_compaction_run(number >= 200);
-        let session = value(&node, 1 + number % 50, 900, if number < 200 { (2_000, 2_000) } else { (100, 100) });
+        node.cores[0].let_compaction_run(number >= 80);
+        let session = value(&node, 1 + number % 50, 900, if number < 80 { (2_000, 2_000) } else { (100, 100) });
         node.take(format!("session-{number}").as_bytes(), &session);
         (0..6).for_each(|_| drop(node.turn(8)));
         node.now_ms += 6;

@@ -244,11 +244,12 @@ fn a_transfer_goes_on_where_a_compaction_has_put_the_records() {
                 let counts = |from: &Objects| from.node.cores[0].statistics().counts.compactions;
                 let before = counts(&from);
                 // A position is followed through one compaction. After a second one the transfer starts over.
-                for _ in 0..100 {
+                for _ in 0..800 {
                     if counts(&from) == before {
-                        churn(&mut from, 30);
+                        churn(&mut from, 1);
                     }
                 }
+                from.node.cores[0].let_compaction_run(false);
                 from.settle_all();
                 compactions += counts(&from) - before;
             }
