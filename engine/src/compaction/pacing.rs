@@ -28,8 +28,9 @@ const SPARED_BUDGET_PARTS: u64 = 16;
 const GENTLE_CREDIT_PARTS: u64 = 16;
 /// The steps without I/O, which search and update the index, count as one part in this many of a compaction's bytes.
 const INDEX_WORK_PARTS: u64 = 8;
-/// A log at its limit may grow by one byte for this many that compaction reads or writes. That is far less than a flush
-/// frees, and spares writers the wait for a whole flush, or for many after a pause.
+/// A log at its limit gets one byte of allowance for this many that compaction reads or writes. A record costs twice its
+/// length, so the log grows by a sixteenth of those bytes. That is far less than a flush frees, and spares writers the wait
+/// for a whole flush, or for many after a pause.
 const PROGRESS_PER_LOG_BYTE: u64 = 8;
 
 /// The bytes that compaction may read and write without the admission controller's consent.

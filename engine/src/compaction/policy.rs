@@ -30,7 +30,7 @@ pub(crate) struct LogState {
     pub(crate) budget_bytes: u64,
     /// Flush now: space is short, or other work waits for the flush.
     pub(crate) hurry: bool,
-    /// A random number, which stays the same until the next flush.
+    /// A random number, which stays the same until the log's tail moves.
     pub(crate) jitter: u64,
 }
 
