@@ -46,8 +46,12 @@ impl Proposer {
             return true;
         }
         let others = || acceptors.iter().filter(|other| !context.is_demoted(**other)).count();
-        context.is_demoted(context.common.node)
-            && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
+        let own = context.common.node;
+        // Only this node counts a demotion that has just ended. If all acceptors yielded for that, none would propose. The
+        // later ones are asked only when the first does not propose, so they need not yield.
+        let is_demoted =
+            if acceptors.first() == Some(&own) { context.is_demoted(own) } else { context.routes.is_demoted(own) };
+        is_demoted && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
     }
 
     /// Whether the sender has chosen this node by other routes, and these routes name another proposer.

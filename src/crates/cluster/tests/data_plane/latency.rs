@@ -123,6 +123,15 @@ fn a_demoted_acceptor_proposes_nothing_until_a_second_after_the_end() {
 }
 
 #[test]
+fn a_key_has_a_proposer_when_the_demotions_of_all_its_acceptors_end_together() {
+    let mut world = world_with(4, |_| {});
+    (0..3).for_each(|index| world.nodes[index].ring.demoted = Some(node(index)));
+    world.wait(200);
+    (0..3).for_each(|index| world.nodes[index].ring.demoted = None);
+    assert_eq!(proposer(&mut world), Some(1));
+}
+
+#[test]
 fn a_forwarded_round_waits_as_long_as_its_queue_makes_progress() {
     let mut world = world_with(4, |_| {});
     let ahead = [(); 5].map(|()| world.prepare(0, b"k"));
