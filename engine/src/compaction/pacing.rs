@@ -136,7 +136,7 @@ impl<D: Disk> Engine<D> {
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { small.max(large) };
         let more_bytes = std::mem::take(&mut self.pacing.progress_bytes) / PROGRESS_PER_LOG_BYTE;
         for (instance, log) in [SMALL, LARGE].into_iter().zip(logs) {
-            let below_limit = (log.budget + log.budget / 2).saturating_sub(log.bytes);
+            let below_limit = policy::log_limit_bytes(log.budget).saturating_sub(log.bytes);
             let room_bytes = if self.will_get_room(instance) { below_limit } else { u64::MAX };
             self.wal.instances[usize::from(instance)].allow(room_bytes, more_bytes, &self.config.limits);
         }

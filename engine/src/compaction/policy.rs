@@ -115,9 +115,14 @@ pub(crate) fn choose_partitions(
     sets.iter().take_while(fits).map(|set| set.partition).collect()
 }
 
-/// The minimum interval between log writes: zero within the log's budget, and the maximum at 1.5 times the budget.
+/// The size of a log at which its writers wait for compaction.
+pub(crate) fn log_limit_bytes(budget_bytes: u64) -> u64 {
+    budget_bytes + budget_bytes / 2
+}
+
+/// The minimum interval between log writes: zero within the log's budget, and the maximum at its limit.
 pub(crate) fn write_delay_us(log_bytes: u64, budget_bytes: u64) -> u64 {
-    let most = budget_bytes / 2;
+    let most = log_limit_bytes(budget_bytes) - budget_bytes;
     let over = log_bytes.saturating_sub(budget_bytes).min(most);
     let debt = per_mille(over, most);
     WRITE_DELAY_US_MAX * debt * debt * debt / 1_000_000_000

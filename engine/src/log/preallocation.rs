@@ -6,6 +6,7 @@
 
 use super::instance::SMALL;
 use crate::Error;
+use crate::compaction::policy::log_limit_bytes;
 use crate::config::Config;
 use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
@@ -67,6 +68,6 @@ impl<D: Disk> Engine<D> {
     fn is_log_at_limit(&self, instance: usize) -> bool {
         let instance = u8::try_from(instance).expect("there are two instances");
         let (budget, segment_bytes) = (self.log_budget(instance), self.config.segment_bytes(instance));
-        self.wal.allocated_bytes(instance) + segment_bytes > budget + budget / 2 + SPARE_SEGMENTS * segment_bytes
+        self.wal.allocated_bytes(instance) + segment_bytes > log_limit_bytes(budget) + SPARE_SEGMENTS * segment_bytes
     }
 }
