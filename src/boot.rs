@@ -57,6 +57,7 @@ mod membership;
 pub(crate) mod notify;
 mod original;
 pub mod parent;
+mod partition_count;
 mod peers;
 mod security;
 mod signals;
@@ -66,6 +67,7 @@ use self::files::Files;
 use self::health::Health;
 use self::loading::Loading;
 use self::membership::{Member, PeerSockets, Running};
+use self::partition_count::FoundersWatch;
 use self::security::Security;
 use self::signals::Signals;
 pub(crate) use self::signals::exit_on_signal;
@@ -134,24 +136,34 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
     panics::install();
     let signals = Signals::watch().map_err(|error| BootError::System(format!("signals cannot be watched: {error}")))?;
-    let result = run_node(config, log, &signals);
-    let returns = matches!(result, Err(BootError::NoMember(Fatal::Returns(_))));
-    logging::flush();
-    let is_asked_to_stop = signals.on_node_ended(result.is_err() && !returns);
-    match result {
-        Err(_) if returns && is_asked_to_stop => Ok(()),
-        Err(_) if returns => Err(anew::begin()),
+    let result = run_node(&config, log, &signals);
+    let result = match result {
+        Err(BootError::NoMember(Fatal::Returns(_))) => Ok(Next::Restart),
         result => result,
+    };
+    logging::flush();
+    let is_asked_to_stop = signals.on_node_ended(result.is_err());
+    match result? {
+        Next::Restart if !is_asked_to_stop => Err(anew::begin()),
+        _ => Ok(()),
     }
 }
 
-fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> Result<(), BootError> {
+/// What the process does when its node has ended.
+enum Next {
+    Exit,
+    Restart,
+}
+
+fn run_node(config: &Config, log: logging::LogHandle, signals: &Signals) -> Result<Next, BootError> {
+    let mut config = partition_count::of_directory(config);
     config.log();
     if !IS_OPTIMISED {
         tracing::warn!("{UNOPTIMISED_WARNING}");
     }
     let security = Security::read(&config)?;
-    let _lock = preflight(&config)?;
+    let _lock = DataLock::acquire(&config.data).map_err(|error| BootError::Data(error.to_string()))?;
+    preflight(&config)?.log_warnings();
     let locked_at = Instant::now();
     config.fit_clients_into(check::raise_descriptor_limit());
     let secrets = membership::secrets(&config)?;
@@ -167,6 +179,13 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
     let began_empty = !config.data.join(crate::node_meta::FILE_NAME).exists();
     let (meta_file, mut meta, migrate_from) =
         identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), &config), &health.startup)?;
+    if meta.partitions != config.partitions {
+        tracing::info!(partitions = meta.partitions, "this node takes the number of partitions from its seed");
+        config.partitions = meta.partitions;
+        // More partitions need more descriptors.
+        preflight(&config)?;
+        config.fit_clients_into(check::raise_descriptor_limit());
+    }
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));
     let mut files = Files::begin(&config, &meta_file)?;
     let map = membership::stored_map(&config)?;
@@ -180,7 +199,7 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
         node.publish_settings(map.settings());
     }
     let links = peers::Links::of(&node, &meta, map.settings());
-    let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
+    let (member, peer_listener) = member(&node, secrets.clone(), peers, inbox, map);
     signals.on_node_made(&node, &loading);
 
     let watchdog = Watchdog::start(node.map.cores())
@@ -226,6 +245,7 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
     control.iter().for_each(|control| control.wait_heard(&node));
     security::begin_serving(&node, &loading, &health.startup);
     crate::backup::schedule::start(&node);
+    let founders = FoundersWatch::start(&node, &loading, secrets)?;
     let ended = run(&node, &reports, &mut files);
     let told = control.map_or(Ok(()), Running::end);
     drop(links);
@@ -238,10 +258,10 @@ fn run_node(mut config: Config, log: logging::LogHandle, signals: &Signals) -> R
     files.end();
     drop(http);
     told?;
-    match ended.kept_everything {
-        true => Ok(()),
-        false => Err(BootError::Data("the node has ended after failed writes; its log has the cause".into())),
+    if !ended.kept_everything {
+        return Err(BootError::Data("the node has ended after failed writes; its log has the cause".into()));
     }
+    Ok(if founders.end(&node.config, &meta_file)? { Next::Restart } else { Next::Exit })
 }
 
 /// Rule: an actor that may have lost acknowledged writes never assigns a dot again.
@@ -255,15 +275,13 @@ fn replace_damaged_actor(node: &Node, meta_file: &SharedMeta) -> Result<(), Boot
     })
 }
 
-/// Locks the data directory, and runs the preflight check.
-fn preflight(config: &Config) -> Result<DataLock, BootError> {
-    let lock = DataLock::acquire(&config.data).map_err(|error| BootError::Data(error.to_string()))?;
+/// Runs the preflight check. Its report has no failure.
+fn preflight(config: &Config) -> Result<check::Report, BootError> {
     let report = check::run(config, check::Ports::Skip);
     if report.failed() {
         return Err(BootError::Preflight(report.failures().to_string()));
     }
-    report.log_warnings();
-    Ok(lock)
+    Ok(report)
 }
 
 /// Stores how the run has ended.

@@ -142,6 +142,12 @@ pub struct Config {
     origins: Vec<(&'static str, Origin)>,
 }
 
+/// The partitions of a new cluster whose first node has these cores.
+fn default_partitions(cores: usize) -> u32 {
+    let cores = u32::try_from(cores.min(Limits::CORES_MAX)).expect("the limit fits");
+    (cores * Limits::PARTITIONS_PER_CORE).next_power_of_two().clamp(Limits::PARTITIONS, Limits::PARTITIONS_MAX)
+}
+
 impl Config {
     /// Resolves every key from `sources` (flags over file over default), and validates the whole.
     pub fn build(sources: &Sources, environment: &Environment) -> Result<Self, ConfigError> {
@@ -162,6 +168,7 @@ impl Config {
         };
         let durability = sources.get("durability", parse::durability)?.unwrap_or(Durability::Sync);
         let maxmemory_policy = sources.get("maxmemory-policy", |raw| MaxmemoryPolicy::parse(raw, durability))?;
+        let partitions = sources.get("partitions", parse::count)?.unwrap_or(default_partitions(cores.len()));
         let config = Self {
             data: sources
                 .get("data", parse::path)?
@@ -184,7 +191,7 @@ impl Config {
             quorums: QuorumConfig::build(sources, durability)?,
             when_cut_off: sources.get("when-cut-off", parse::when_cut_off)?.unwrap_or(WhenCutOff::Refuse),
             demotes_when_slow: sources.get("demote-when-slow", parse::boolean)?.unwrap_or(true),
-            partitions: sources.get("partitions", parse::count)?.unwrap_or(Limits::PARTITIONS),
+            partitions,
             shutdown_timeout: sources.get("shutdown-timeout", parse::duration)?.unwrap_or(Limits::SHUTDOWN_TIMEOUT),
             unpinned: unpinned.unwrap_or(shares_cpus),
             background_load: sources.get("background-load", parse::boolean)?.unwrap_or(false),
@@ -211,8 +218,7 @@ impl Config {
             return founding;
         }
         let resolve = |key: &str, configured: u8, default: u8| {
-            let is_given = self.origins.iter().any(|(name, origin)| *name == key && *origin != Origin::Default);
-            if is_given { configured.min(copies) } else { default }
+            if self.is_given(key) { configured.min(copies) } else { default }
         };
         let read = resolve("read-quorum", founding.read, copies / 2 + 1);
         let write = resolve("write-quorum", founding.write, copies / 2 + 1);
@@ -275,6 +281,17 @@ impl Config {
     /// hidden.
     pub fn listing(&self) -> Vec<(&'static str, String, Origin)> {
         listing::entries(self)
+    }
+
+    /// Whether the node may take this number of partitions from its directory or its cluster.
+    pub(crate) fn accepts_partitions(&self, partitions: u32) -> bool {
+        let is_valid = partitions.is_power_of_two() && partitions <= Limits::PARTITIONS_MAX;
+        is_valid && !self.is_given("partitions") && u32::from(self.core_count()) <= partitions
+    }
+
+    /// Whether a flag or the file has this key.
+    pub(crate) fn is_given(&self, key: &str) -> bool {
+        self.origins.iter().any(|(name, origin)| *name == key && *origin != Origin::Default)
     }
 
     fn validate(&self, sources: &Sources) -> Result<(), ConfigError> {

@@ -1,7 +1,7 @@
-//! Re-executes the process under its former node id: the node joined as a new one, but was a member before it lost its
-//! disk (`control::former`).
+//! Re-executes the process with another identity. The node joined as a new one, but was a member before it lost its disk
+//! (`control::former`). Or it is a founder that takes another one's number of partitions (`partition_count`).
 //!
-//! Invariant: no part of the node runs any more, and `node.meta` already has the former id.
+//! Invariant: no part of the node runs any more, and `node.meta` already has that identity.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt as _;

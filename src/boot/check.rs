@@ -68,6 +68,7 @@ pub enum Ports {
 
 /// Runs every test. Only that of the backups' store takes more than milliseconds.
 pub fn run(config: &Config, ports: Ports) -> Report {
+    let config = &super::partition_count::of_directory(config);
     let mut findings = system::findings(config);
     findings.extend(storage::findings(config, ports));
     if ports == Ports::Probe {

@@ -94,6 +94,12 @@ pub(super) fn identify(
 /// Checks that the configuration fits an existing directory.
 pub(super) fn fit(meta: &mut NodeMeta, config: &Config) -> Result<(), BootError> {
     recognise(meta, config).map_err(BootError::Data)?;
+    if meta.partitions < config.core_count().into() {
+        return Err(BootError::Data(format!(
+            "this data directory was founded with {0} partitions, and each core needs one: set `cores` to at most {0}",
+            meta.partitions
+        )));
+    }
     if meta.partitions != config.partitions {
         return Err(BootError::Data(format!(
             "this data directory was founded with {} partitions, the configuration says {}: the number is fixed at founding",

@@ -21,6 +21,7 @@ use annulus_object::{Actor, Clock};
 
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::control;
+use crate::node::Node;
 use crate::node::files::secrets::{ClusterSecrets, name_hash};
 use crate::node::shared::startup::Startup;
 use crate::node::view::announced::announced;
@@ -74,8 +75,9 @@ pub struct KnownNode {
     pub generation: u32,
 }
 
-/// Asks the node at an address for its cluster's identity, with a timeout of a few seconds. The error is a message.
-pub(super) type Introduce<'a> = dyn Fn(&Applicant, SocketAddr) -> Result<Introduced, String> + 'a;
+/// Asks the node at an address for its cluster's identity, with a timeout of a few seconds. The applicant gets that
+/// node's number of partitions if it has no setting of its own. The error is a message.
+pub(super) type Introduce<'a> = dyn Fn(&mut Applicant, SocketAddr) -> Result<Introduced, String> + 'a;
 
 /// The identity of a node with an empty directory. Fails if the system gives no random bytes.
 pub(super) fn newcomer(
@@ -88,15 +90,7 @@ pub(super) fn newcomer(
     let mut meta = NodeMeta::found(config.core_count(), config.partitions)?;
     let (copies, name_hash) = (config.quorums.copies, name_hash(&cluster.name));
     meta.cluster = ClusterMeta { copies, name_hash, ..ClusterMeta::default() };
-    let applicant = Applicant {
-        node: NodeId::new(meta.node_id),
-        name_hash,
-        peers: announced(config, meta.incarnation, meta.cores).peers,
-        source: cluster.peer_listen.ip(),
-        partitions: config.partitions,
-        copies,
-    };
-    let mut round = Round { cluster, applicant, introduce, is_ipv4: cluster.peer_listen.is_ipv4() };
+    let mut round = Round::new(config, cluster, meta.node_id, introduce);
     startup.set_awaited((!cluster.seeds.is_empty()).then(|| waiting_text(cluster)));
     let founding = cluster.found.map(|count| (count, secrets.founding()));
     match founding {
@@ -118,7 +112,26 @@ pub(super) fn newcomer(
         }
     }
     startup.set_awaited(None);
+    meta.partitions = round.applicant.partitions;
     Ok(meta)
+}
+
+/// The numbers of partitions of the seeds that answer although gossip does not hear them, as far as this node could take
+/// those numbers.
+pub(super) fn partitions_of_seeds(node: &Node, introduce: &Introduce<'_>) -> Vec<u32> {
+    let Some(cluster) = &node.config.cluster else { return Vec::new() };
+    let mut round = Round::new(&node.config, cluster, node.node_id, introduce);
+    let view = node.view.get();
+    let mut numbers = Vec::new();
+    for seed in &cluster.seeds {
+        for address in control::resolve_all(&seed.host, seed.peer_port(), round.is_ipv4).into_iter().flatten() {
+            let is_heard = view.members.iter().any(|member| member.is_up && member.address == Some(address));
+            if !is_heard && round.ask_at(&[address]).is_ok() {
+                numbers.push(round.applicant.partitions);
+            }
+        }
+    }
+    numbers
 }
 
 /// The status text for clients and operators while no seed has answered.
@@ -156,7 +169,19 @@ struct Round<'a> {
     is_ipv4: bool,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    fn new(config: &Config, cluster: &'a ClusterConfig, node_id: u64, introduce: &'a Introduce<'a>) -> Self {
+        let applicant = Applicant {
+            node: NodeId::new(node_id),
+            name_hash: name_hash(&cluster.name),
+            peers: announced(config, 1, config.core_count()).peers,
+            source: cluster.peer_listen.ip(),
+            partitions: config.partitions,
+            copies: config.quorums.copies,
+        };
+        Self { cluster, applicant, introduce, is_ipv4: cluster.peer_listen.is_ipv4() }
+    }
+
     /// Asks every seed once, until one answers. Each that fails is passed to `failed`, with the reason.
     fn ask(&mut self, failed: &mut dyn FnMut(&Seed, String)) -> Option<Introduced> {
         for seed in &self.cluster.seeds {
@@ -170,10 +195,12 @@ impl Round<'_> {
     }
 
     /// Asks at each address of one seed. Fails with the last address's error.
-    fn ask_at(&self, addresses: &[SocketAddr]) -> Result<Introduced, String> {
+    fn ask_at(&mut self, addresses: &[SocketAddr]) -> Result<Introduced, String> {
         let mut told = Err("it is this node itself".to_owned());
-        for address in addresses.iter().filter(|address| !self.is_own(**address)) {
-            told = told.or_else(|_| (self.introduce)(&self.applicant, *address));
+        for &address in addresses {
+            if told.is_err() && !self.is_own(address) {
+                told = (self.introduce)(&mut self.applicant, address);
+            }
         }
         told
     }
@@ -239,7 +266,7 @@ mod tests {
         newcomer(&config, config.cluster.as_ref().unwrap(), &secrets(), introduce, &Startup::default()).unwrap()
     }
 
-    fn nobody(_: &Applicant, _: SocketAddr) -> Result<Introduced, String> {
+    fn nobody(_: &mut Applicant, _: SocketAddr) -> Result<Introduced, String> {
         Err("refused".to_owned())
     }
 
@@ -273,7 +300,7 @@ mod tests {
     #[test]
     fn seeds_are_asked_until_one_tells() {
         let asked = Cell::new(0);
-        let introduce = |applicant: &Applicant, address: SocketAddr| {
+        let introduce = |applicant: &mut Applicant, address: SocketAddr| {
             assert_eq!((applicant.peers.port, applicant.copies), (17_379, 3));
             asked.set(asked.get() + 1);
             let is_told = asked.get() == 4 && address.port() == 17_002;
@@ -294,11 +321,11 @@ mod tests {
         let source = cluster.peer_listen.ip();
         let applicant = Applicant { node: NodeId::new(1), name_hash: [0; 8], peers, source, partitions: 8, copies: 3 };
         let asked = Cell::new(0);
-        let introduce = |_: &Applicant, address: SocketAddr| {
+        let introduce = |_: &mut Applicant, address: SocketAddr| {
             asked.set(asked.get() + 1);
             if address.port() == 2 { Ok(told(None)) } else { Err("refused".to_owned()) }
         };
-        let round = Round { cluster, applicant, introduce: &introduce, is_ipv4: true };
+        let mut round = Round { cluster, applicant, introduce: &introduce, is_ipv4: true };
         let addresses = [17_379, 1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 2], port)));
         assert_eq!((round.ask_at(&addresses), asked.get()), (Ok(told(None)), 2));
     }
@@ -307,7 +334,7 @@ mod tests {
     fn whoever_waits_says_for_what() {
         let (config, startup) = (config(&[("seeds", "127.0.0.1:7001,127.0.0.1:7002")]), Startup::default());
         let seen = Cell::new(None);
-        let introduce = |_: &Applicant, _: SocketAddr| {
+        let introduce = |_: &mut Applicant, _: SocketAddr| {
             seen.set(startup.awaited());
             Ok(told(None))
         };

@@ -34,11 +34,21 @@ fn offered(config: &Config) -> Offered {
 pub(super) fn introducer(
     secrets: Option<&ClusterSecrets>,
     config: &Config,
-) -> impl Fn(&Applicant, SocketAddr) -> Result<Introduced, String> {
+) -> impl Fn(&mut Applicant, SocketAddr) -> Result<Introduced, String> {
     move |applicant, address| {
         let secrets = secrets.ok_or("this node has no secret of a cluster")?;
-        let told =
-            ask_for_introduction(secrets, applicant, config, address).map_err(|error| format!("{address} {error}"))?;
+        let mut asking = applicant.clone();
+        let mut answer = ask_for_introduction(secrets, &asking, config, address);
+        if let Err(HandshakeFailed::Refused(refusal)) = &answer
+            && let Some(partitions) = super::partition_count::in_refusal(refusal)
+            && config.accepts_partitions(partitions)
+        {
+            asking.partitions = partitions;
+            answer = ask_for_introduction(secrets, &asking, config, address);
+        }
+        let told = answer.map_err(|error| format!("{address} {error}"))?;
+        // Only a complete handshake proves that the number is from a node with the secret.
+        *applicant = asking;
         let known = told.known.and_then(|known| {
             let node = NodeId::checked(known.node)?;
             let generation = u32::try_from(known.generation).ok()?;

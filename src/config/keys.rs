@@ -44,7 +44,11 @@ pub(super) const KEYS: &[Key] = &[
          share, 4 to 64 MiB",
     )
     .by_default("256 MiB"),
-    key("storage", "partitions", "a power of two up to 16384; fixed when the data directory is founded"),
+    key(
+        "storage",
+        "partitions",
+        "a power of two up to 16384, fixed at founding; without it, that of the cluster, or 128 for each core",
+    ),
     key("memory", "memory-limit", "index, cache and buffers together; at least 16 MiB for each core")
         .by_default("80 % of the cgroup or machine"),
     key("memory", "cache", "the newest part of the log, and values that were read; at most half of `memory-limit`")

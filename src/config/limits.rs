@@ -81,8 +81,10 @@ impl ConfigLimits {
     /// Largest `preempt-timer`: above it background work shows in the latency of clients.
     pub const PREEMPT_MAX: Duration = Duration::from_millis(10);
 
-    /// Default number of partitions.
+    /// Default number of partitions, for up to eight cores.
     pub const PARTITIONS: u32 = 1024;
+    /// With more cores, the default gives each at least these. Then a core of 100 members still has several.
+    pub(crate) const PARTITIONS_PER_CORE: u32 = 128;
     /// Maximum number of partitions: one per slot of Redis Cluster.
     pub const PARTITIONS_MAX: u32 = 16_384;
 

@@ -529,3 +529,9 @@ fn beyond_loopback_the_console_needs_tls_and_a_password() {
         assert!(from_file(bad).is_err(), "{bad}");
     }
 }
+
+#[test]
+fn the_default_gives_each_core_128_partitions() {
+    let defaults = [1, 8, 9, 48, 64, 128, 1024].map(super::default_partitions);
+    assert_eq!(defaults, [1024, 1024, 2048, 8192, 8192, 16_384, 16_384]);
+}

@@ -3,12 +3,15 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use crate::relayed_cluster::Cluster;
 use support::directory::Directory;
+use support::figures::fields;
 use support::local_cluster::LocalCluster;
 use support::machine;
 use support::node::{Node, Options, free_ports_for};
 use support::resp::Client;
 use support::torture::Torture;
+use support::wait_until;
 
 const KEYS: usize = 500;
 /// The log of each core keeps its budget of four segments of 4 MiB, and two spare ones.
@@ -56,6 +59,57 @@ fn serves_and_recovers(cores: usize) {
     }
     expect_bounded(&node);
     node.stop();
+}
+
+fn partitions(client: &mut Client) -> String {
+    String::from_utf8_lossy(client.words("CONFIG GET partitions").items()[1].bytes()).into_owned()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_directory_keeps_its_number_of_partitions() {
+    let directory = Directory::new("keeps-partitions");
+    for cores in [9, 1] {
+        let options = Options::new(directory.path()).cores(cores).argument("--unpinned").argument("--memory-limit=2gb");
+        let mut node = options.start();
+        assert_eq!(partitions(&mut node.client()), "2048", "with {cores} cores");
+        node.stop();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn founders_take_the_largest_number_of_partitions_and_balance_the_ring_for_the_most_cores() {
+    let of_four = |options: Options| options.without("--found").argument("--found=4");
+    let mut cluster = Cluster::start_with("unequal-founders", 3, |options, _| of_four(options));
+    // Two founders have stored 1,024 partitions. The third comes back empty, with nine cores, and asks nobody.
+    cluster.kill(2);
+    cluster.wipe(2);
+    let itself = cluster.places[2].as_seed();
+    cluster.restart_with(2, |options| {
+        let options = options.without("--cores").without("--memory-limit").without("--hot-log-bytes");
+        let options = options.cores(9).argument("--unpinned").argument("--memory-limit=2gb");
+        of_four(options).without("--seeds").argument("--seeds").argument(&itself)
+    });
+    for number in 0..2 {
+        wait_until("a small founder to start again", || {
+            cluster.node(number).said().lines().filter(|line| line.starts_with("ready ")).count() == 2
+        });
+        assert_eq!(partitions(&mut cluster.client(number)), "2048");
+    }
+    let fourth = of_four(cluster.options_at(&cluster.place_beside(), "test", cluster.secret())).start();
+    assert_eq!(partitions(&mut fourth.client()), "2048");
+    cluster.wait_members(&[0, 1, 2], 4, 4);
+    wait_until("a write to all replicas", || {
+        let mut client = fourth.client();
+        client.words("DYN.CONSISTENCY PW 3");
+        client.words("SET key value").error().is_none()
+    });
+    let answer = fields(&cluster.client(0).words("DYN.ADMIN RING-CORES"));
+    assert_eq!(fields(&answer["ring"])["ring_cores"].integer(), 9);
+    let large =
+        answer["nodes"].items().iter().map(fields).find(|node| node["cores"].integer() == 9).expect("it is listed");
+    assert!(large["most_partitions"].integer() - large["fewest_partitions"].integer() <= 2, "{large:?}");
 }
 
 #[test]
