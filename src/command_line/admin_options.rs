@@ -25,6 +25,7 @@ Questions:
   forget NODE               give a removed node up for good
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
   copies [NUMBER]           the replication factor, or change it and wait until the data has moved
+  ring-cores [NUMBER]       how equal the cores of each node are, or balance the ring for this number of cores
   upgrade [finalize]        whether an upgrade can still be taken back, or end it: see `annulus help upgrade`
   drain [status|cancel]     move this node's work to the other members and wait for that, or take it back
   rolling-restart COMMAND   restart one member after the other, as with 'ssh {host} systemctl restart annulus'

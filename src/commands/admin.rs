@@ -22,6 +22,7 @@ mod cluster;
 mod copies;
 mod drain;
 pub(crate) mod keyspaces;
+mod ring_cores;
 mod safety;
 pub(super) mod salvage;
 pub(crate) mod snapshot;
@@ -132,6 +133,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
 fn run_by_name(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match args[1].to_ascii_lowercase().as_slice() {
         b"drain" => drain::run(context, args),
+        b"ring-cores" => ring_cores::run(context, args),
         b"upgrade" => upgrade::run(context, args),
         _ => {
             table::unknown_subcommand(context.out, table::lookup(args[0]).expect("it has a row"), args[1]);

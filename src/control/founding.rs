@@ -41,29 +41,37 @@ pub(super) fn step(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(Nod
     if matches!(role, Role::Leaving | Role::Removed) {
         return FoundingStep::Done;
     }
-    let founds = |entry: &Entry| entry.announced().is_some_and(|announced| announced.founding == wanted);
     let active = map.iter().filter(|(_, entry)| entry.role() == Role::Active);
     let (mut members, mut is_founded) = (0, false);
     for (_, entry) in active {
         members += 1;
-        is_founded |= !founds(entry);
+        is_founded |= !founds(entry, wanted);
     }
-    let wanted = usize::from(wanted);
+    is_founded |= members >= usize::from(wanted);
     match role {
-        Role::Active if members >= wanted || is_founded => return FoundingStep::Done,
-        Role::Joining if members >= wanted || is_founded => return FoundingStep::Late,
+        Role::Active if is_founded => return FoundingStep::Done,
+        Role::Joining if is_founded => return FoundingStep::Late,
         _ => {}
     }
+    let chosen = chosen(map, own, wanted, is_up);
+    if role == Role::Joining && chosen.len() == usize::from(wanted) && chosen.contains(&own) {
+        return FoundingStep::Join;
+    }
+    FoundingStep::Wait { seen: u8::try_from(chosen.len()).expect("at most as many as are wanted") }
+}
+
+/// The founders that are to become the first members, as far as `own` sees them.
+pub(super) fn chosen(map: &Membership, own: NodeId, wanted: u8, is_up: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
     let is_there = |node: NodeId, entry: &Entry| entry.role() == Role::Active || node == own || is_up(node);
-    let founders = map.iter().filter(|(node, entry)| founds(entry) && is_there(*node, entry));
+    let founders = map.iter().filter(|(node, entry)| founds(entry, wanted) && is_there(*node, entry));
     let mut founders: Vec<(bool, NodeId)> =
         founders.map(|(node, entry)| (entry.role() != Role::Active, node)).collect();
     founders.sort_unstable();
-    let is_chosen = founders.iter().take(wanted).any(|(_, node)| *node == own);
-    if role == Role::Joining && founders.len() >= wanted && is_chosen {
-        return FoundingStep::Join;
-    }
-    FoundingStep::Wait { seen: u8::try_from(founders.len().min(wanted)).expect("at most as many as are wanted") }
+    founders.into_iter().take(wanted.into()).map(|(_, node)| node).collect()
+}
+
+fn founds(entry: &Entry, wanted: u8) -> bool {
+    entry.announced().is_some_and(|announced| announced.founding == wanted)
 }
 
 #[cfg(test)]

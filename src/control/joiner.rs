@@ -288,6 +288,8 @@ impl<H: Host> Control<H> {
             FoundingStep::Join if self.is_surveying(now_us) || self.spreads_zone(now_us) => {}
             FoundingStep::Join => {
                 tracing::info!("founding: all {wanted} nodes seen, this one is Active now");
+                let founders = founding::chosen(self.control.map(), own, wanted, |node| self.control.is_up(node));
+                self.balance_for_founders(founders);
                 self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
             }
             FoundingStep::Done => {

@@ -125,6 +125,9 @@ impl<H: Host> Control<H> {
         let waits = matches!(request.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
         let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
         for (node, change) in changes {
+            if change == MapChange::Join {
+                self.balance_for_join(node);
+            }
             self.operations.last = None;
             self.event(NodeEvent::Operate { node, change });
             self.operations.last.take().unwrap_or(Err(Refusal::Unheard))?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Membership, Role, TooManyMembers};
+use annulus_cluster::control_plane::membership::{Membership, Role, Setting, TooManyMembers};
 use annulus_cluster::control_plane::node::MapChange;
 use annulus_cluster::placement::ring::Ring;
 use annulus_object::{Clock, HybridClock};
@@ -25,6 +25,11 @@ impl<H: Host> Control<H> {
         let mut planned = map.clone();
         let mut clock = HybridClock::new(map.epoch());
         for (node, change) in changes {
+            if *change == MapChange::Join
+                && let Some(value) = planned.ring_cores_for_join(*node, ring.wanted())
+            {
+                planned.raise(clock.stamp(0, Clock::ZERO), *node, Setting::RingCores, value);
+            }
             write(&mut planned, (*node, *change), clock.stamp(0, Clock::ZERO))?;
         }
         let (now, then) = (ring, Ring::of(&planned, ring.partitions(), self.replication_factor()));
@@ -47,7 +52,7 @@ impl<H: Host> Control<H> {
     }
 }
 
-/// A fingerprint of the members and their roles, weights and zones, and of a changed replication factor.
+/// A fingerprint of the members and their roles, weights and zones, and of the settings that shape the ring.
 pub(super) fn mark(map: &Membership) -> u64 {
     let mut hasher = SipHasher13::new();
     for (node, entry) in map.iter() {
@@ -57,6 +62,7 @@ pub(super) fn mark(map: &Membership) -> u64 {
         hasher.write_u8(0xff);
     }
     map.settings().copies().into_iter().for_each(|copies| hasher.write_u8(copies));
+    map.settings().value(Setting::RingCores).into_iter().for_each(|value| hasher.write_u64(value));
     hasher.finish()
 }
 

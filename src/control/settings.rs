@@ -1,9 +1,10 @@
 //! Raises the cluster's numbered settings. The first of them finalizes an upgrade: for an operator, or when the cluster is
-//! founded.
+//! founded. Another one, `ring-cores`, changes the ring.
 //!
 //! Invariant: an upgrade is finalized only while every member is known to speak its protocol version.
 
 use annulus_cluster::base::feature::LAST_UNGATED_VERSION;
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Role, Setting};
 use annulus_cluster::control_plane::node::Refusal;
 use annulus_object::Clock;
@@ -16,23 +17,68 @@ fn version_of(entry: &Entry) -> u32 {
 }
 
 impl<H: Host> Control<H> {
-    /// Raises a setting for an operator. The error is the reason for the reply.
+    /// Raises a setting for an operator. For `ring-cores`, the value is the number of cores. The error is the reason for the reply.
     pub(super) fn raise_for_operator(&mut self, setting: Setting, value: u64) -> Result<(), String> {
         if setting == Setting::AcceptedLoss {
             // That must not finalize an upgrade.
             self.accept_loss(Clock::from_raw(value).ok_or("no loss has that clock")?);
             return Ok(());
         }
+        if setting == Setting::RingCores {
+            return self.choose_ring_cores(u16::try_from(value).expect("the command has checked it"));
+        }
         if self.control.map().settings().value(setting) >= Some(value) {
             return Ok(());
         }
-        if self.awaits_map || self.joiner.announced().founding > 0 {
-            return Err("this node does not know its cluster's members yet: ask another node".to_owned());
-        }
+        self.require_members()?;
         if setting == Setting::FinalizedVersion {
             self.may_finalize(setting.needed_version(value))?;
         }
         self.raise(setting, value).map_err(|refusal| refusal.to_string())
+    }
+
+    fn require_members(&self) -> Result<(), String> {
+        if self.awaits_map || self.joiner.announced().founding > 0 {
+            return Err("this node does not know its cluster's members yet: ask another node".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Sets `ring-cores` for an operator. That moves replicas between all members, so all must answer.
+    fn choose_ring_cores(&mut self, cores: u16) -> Result<(), String> {
+        self.require_members()?;
+        let map = self.control.map();
+        let value = map.settings().ring_cores_of_operator(cores);
+        if map.settings().finalized_version() < Setting::RingCores.needed_version(value) {
+            return Err("older versions compute another ring: first run `annulus admin upgrade finalize`".to_owned());
+        }
+        if let Some(silent) = map.placed().into_iter().find(|member| !self.control.is_heard(member.node)) {
+            return Err(Refusal::Silent(silent.node).to_string());
+        }
+        self.raise(Setting::RingCores, value).map_err(|refusal| refusal.to_string())?;
+        tracing::info!(cores, "an operator has set ring-cores");
+        Ok(())
+    }
+
+    /// Balances the ring for the largest of these founders. Each founder does that before it becomes Active, so that all
+    /// have the same first ring.
+    pub(super) fn balance_for_founders(&mut self, founders: Vec<NodeId>) {
+        let value = self.control.map().ring_cores_of_largest(founders);
+        self.balance_ring(value);
+    }
+
+    /// Balances the ring for the largest member, if the join of `node` allows that.
+    pub(super) fn balance_for_join(&mut self, node: NodeId) {
+        let value = self.control.map().ring_cores_for_join(node, self.routing.ring().wanted());
+        self.balance_ring(value);
+    }
+
+    fn balance_ring(&mut self, value: Option<u64>) {
+        if let Some(value) = value
+            && let Err(refusal) = self.raise(Setting::RingCores, value)
+        {
+            tracing::info!(%refusal, "the ring balances nodes, but not their cores");
+        }
     }
 
     pub(super) fn raise(&mut self, setting: Setting, value: u64) -> Result<(), Refusal> {

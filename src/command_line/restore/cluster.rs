@@ -107,6 +107,10 @@ fn ring_digest(map: &Membership) -> u64 {
         hasher.write(member.zone.name().as_bytes());
         hasher.write_u8(u8::MAX);
     }
+    // Older versions compute the same digest for the rings that they know.
+    if map.settings().ring_cores() > 1 {
+        hasher.write(&map.settings().ring_cores().to_le_bytes());
+    }
     hasher.finish()
 }
 

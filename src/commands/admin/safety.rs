@@ -47,6 +47,9 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     if context.node.backups.error().is_some() {
         told.text += " Backups fail: see backup_error in the status.";
     }
+    if let Some(warning) = super::ring_cores::warning(&view, context.node.map.partitions()) {
+        told.text = format!("{} {warning}", told.text);
+    }
     if let Some(reminder) = super::upgrade::reminder(&view) {
         told.text = format!("{} {reminder}", told.text);
     }

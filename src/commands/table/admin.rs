@@ -99,6 +99,9 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminRing, Session, "[OWNERS]", "O(N) for N partitions",
             "Returns how the partitions are spread over the nodes, or the replicas of each.")
         .tips(FIGURES);
+    "dyn.admin|ring-cores" -2 () [ADMIN NOSCRIPT STALE] "0.4.0"
+        => served(DynAdmin, Session, "[cores]", "O(N) for N partitions",
+            "Returns how equal the cores of each node are, or balances the ring for nodes with this number of cores.");
     "dyn.admin|scrub" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminScrub, Session, "[PLACES | NOW]", "O(N) for N cores",
             "Returns how far the scrub has come, or the damaged places that it has found, or lets it read everything now.")

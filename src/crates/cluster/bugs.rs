@@ -41,6 +41,9 @@ pub(crate) const SET_LEAVES_DOT_RANGE: Bug = Bug::new("set-leaves-dot-range");
 /// A forwarded SET is settled before its range has passed on a clock that is behind, so it replaces a later write.
 pub(crate) const SETTLEMENT_IGNORES_LAG: Bug = Bug::new("settlement-ignores-lag");
 
+/// A change of `ring-cores` takes effect only at a node's next start, so the members have different rings.
+pub(crate) const RING_CORES_CHANGE_NO_RING: Bug = Bug::new("ring-cores-change-no-ring");
+
 /// A replica acknowledges a batch when its first write is stored.
 pub(crate) const BATCH_ACKED_AT_FIRST_WRITE: Bug = Bug::new("batch-acked-at-first-write");
 /// The acknowledgement of a batch reports no refusal and no conflict.
@@ -143,4 +146,5 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     UNSYNCED_BASE_COUNTS,
     SET_LEAVES_DOT_RANGE,
     SETTLEMENT_IGNORES_LAG,
+    RING_CORES_CHANGE_NO_RING,
 ];

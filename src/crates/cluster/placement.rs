@@ -7,7 +7,7 @@
 //!
 //! * The replicas of a partition are in distinct zones. With fewer zones than replicas, they are spread round robin.
 //! * Bounded load: no node holds more than 1.05 of its fair share. Partitions are assigned in order, skipping full
-//!   nodes.
+//!   nodes. If the cluster has the setting `ring-cores`, the range of each core is balanced instead: see `core_ranges`.
 //!
 //! The inputs are weights, zones and node ids, not liveness, replica states or disk usage. The ring changes only if the
 //! membership map does.
@@ -16,6 +16,8 @@
 //! caps and zone rules always hold, because the shares are computed to make them satisfiable.
 
 mod assignment;
+mod core_ranges;
+mod flow;
 mod logarithm;
 pub mod ring;
 pub mod route;
@@ -30,6 +32,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use crate::base::ids::{NodeId, PartitionId};
 use crate::control_plane::membership::{Weight, Zone};
 use assignment::Assignment;
+use core_ranges::{Balanced, Candidates};
 use score::Score;
 use share::Share;
 
@@ -83,6 +86,11 @@ type Scored = Reverse<(u64, u16)>;
 /// of members.
 #[must_use]
 pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
+    place_for_cores(members, partitions, copies, 1)
+}
+
+/// Like [`place`], and balances the cores of nodes that have this number of cores.
+pub(crate) fn place_for_cores(members: &[Member], partitions: u16, copies: u8, cores: u16) -> Placement {
     assert!(partitions.is_power_of_two() && partitions <= PARTITIONS_MAX, "{partitions} partitions");
     assert!(copies > 0, "a ring needs a replica");
     let mut members = members.to_vec();
@@ -94,7 +102,7 @@ pub fn place(members: &[Member], partitions: u16, copies: u8) -> Placement {
     let table = Vec::with_capacity(row * usize::from(partitions));
     let mut placement = Placement { members, partitions, copies, row, table, loads: Vec::new() };
     if copies > 0 {
-        placement.assign_all();
+        placement.assign_all(cores);
     }
     placement
 }
@@ -154,28 +162,35 @@ impl Placement {
         Score::new(member.node, member.weight.get(), self.partitions).of(partition)
     }
 
-    fn assign_all(&mut self) {
+    fn assign_all(&mut self, cores: u16) {
         let partitions = u32::from(self.partitions);
         let copies = u32::try_from(self.copies).expect("it was a byte");
         let (zone_of, counts) = self.zones();
         let nodes: Vec<(u16, u16)> = self.members.iter().map(|m| m.weight.get()).zip(zone_of.iter().copied()).collect();
         let spreads = share::spreads(&counts, copies);
         let shares = share::shares(&nodes, &spreads, partitions, copies);
-        let caps: Vec<u32> = shares.iter().map(|share| share.cap(partitions)).collect();
-        let free_slots: u64 = caps.iter().map(|cap| u64::from(*cap)).sum();
-        assert!(free_slots >= u64::from(partitions) * u64::from(copies), "there is a place for every copy");
         let scores: Vec<Score> =
             self.members.iter().map(|m| Score::new(m.node, m.weight.get(), self.partitions)).collect();
-        let mut assignment = Assignment::new(zone_of, &spreads, &caps, copies);
-        let mut heap: BinaryHeap<Scored> = BinaryHeap::new();
-        for partition in 0..self.partitions {
-            let mut list = heap.into_vec();
-            list.clear();
-            list.extend((0..).zip(&scores).map(|(at, score)| Reverse((score.of(partition), at))));
-            heap = BinaryHeap::from(list);
-            assignment.begin(partitions - u32::from(partition));
-            self.assign_one(&mut assignment, &mut heap);
-        }
+        // While every member has every partition, there is nothing to balance.
+        let caps = if cores > 1 && self.members.len() > self.copies {
+            let candidates = Candidates { nodes: &nodes, scores: &scores, spreads: &spreads, copies };
+            let Balanced { owners, caps } = core_ranges::balance(&candidates, self.partitions, cores);
+            for (partition, owners) in (0..).zip(owners) {
+                assert_eq!(owners.len(), self.copies, "a partition has all its replicas");
+                self.add_row(&scores, partition, |node| owners.contains(&node));
+            }
+            caps
+        } else {
+            let caps: Vec<u32> = shares.iter().map(|share| share.cap(partitions)).collect();
+            let free_slots: u64 = caps.iter().map(|cap| u64::from(*cap)).sum();
+            assert!(free_slots >= u64::from(partitions) * u64::from(copies), "there is a place for every copy");
+            let mut assignment = Assignment::new(zone_of, &spreads, &caps, copies);
+            for partition in 0..self.partitions {
+                assignment.begin(partitions - u32::from(partition));
+                self.add_row(&scores, partition, |node| assignment.take(node));
+            }
+            caps
+        };
         let load =
             |(cap, share): (&u32, &Share)| Load { share_per_mille: share.per_mille(), cap: *cap, copies: 0, first: 0 };
         self.loads = caps.iter().zip(&shares).map(load).collect();
@@ -186,12 +201,16 @@ impl Placement {
         assert!(self.loads.iter().all(|load| load.copies <= load.cap), "no node holds more than its share allows");
     }
 
-    /// Fills one row of the table: the replicas, then other nodes, both by score.
-    fn assign_one(&mut self, assignment: &mut Assignment, heap: &mut BinaryHeap<Scored>) {
+    /// Adds a partition's row to the table: its replicas, then other nodes, both by score. `takes` is asked for one node
+    /// after the other whether it becomes a replica.
+    fn add_row(&mut self, scores: &[Score], partition: PartitionId, mut takes: impl FnMut(u16) -> bool) {
+        let mut heap: BinaryHeap<Scored> =
+            (0..).zip(scores).map(|(at, score)| Reverse((score.of(partition), at))).collect();
         let mut passed: Vec<u16> = Vec::new();
-        while !assignment.is_complete() {
+        let replicas_end = self.table.len() + self.copies;
+        while self.table.len() < replicas_end {
             let Reverse((_, node)) = heap.pop().expect("enough candidate nodes remain");
-            if assignment.take(node) {
+            if takes(node) {
                 self.table.push(node);
             } else {
                 passed.push(node);

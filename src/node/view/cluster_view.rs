@@ -154,6 +154,8 @@ pub struct ClusterView {
     pub(crate) oldest_version: u16,
     /// The protocol version up to which upgrades are finalized.
     pub(crate) finalized_version: u32,
+    /// The number of cores for which the ring is balanced.
+    pub(crate) ring_cores: u16,
     /// The cluster was restored from snapshots of different rings, and may lack writes.
     pub(crate) restore_spans_rebalance: bool,
     /// The clock of a loss in which acknowledged writes may be gone, until an operator accepts it.
@@ -387,6 +389,7 @@ impl ClusterView {
             health: Health::default(),
             oldest_version: map.settings().oldest_version(),
             finalized_version: map.settings().finalized_version(),
+            ring_cores: map.settings().ring_cores(),
             restore_spans_rebalance: map.settings().restore_spans_rebalance(),
             unaccepted_loss: None,
             other_founding: None,

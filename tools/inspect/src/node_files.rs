@@ -274,6 +274,9 @@ fn members(content: &[u8], _: Option<&NodeMeta>) -> Option<Vec<String>> {
     }
     lines.extend(map.settings().copies().map(|copies| format!("replication factor {copies}")));
     lines.extend(map.settings().value(Setting::FinalizedVersion).map(|it| format!("finalized at protocol {it}")));
+    if map.settings().ring_cores() > 1 {
+        lines.push(format!("ring balanced for {} cores", map.settings().ring_cores()));
+    }
     for keyspace in map.settings().keyspaces().list() {
         let name = keyspace.name.database().name(keyspace.name.prefix());
         lines.push(format!("keyspace {}", text::key(&name, usize::MAX)));

@@ -18,6 +18,7 @@ mod entry;
 mod fields;
 mod numbered;
 mod restore;
+mod ring_cores;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -112,6 +112,8 @@ pub struct ControlNode {
     /// Wall clock of the event that is being handled.
     unix_ms: u64,
     removals: Removals,
+    /// The setting `ring-cores` of the ring that is in force or due.
+    ring_cores: u16,
     /// When to recompute the ring.
     ring_us: Option<u64>,
     /// When this node last learned that the target replicas changed, or that an Active member returned.
@@ -155,6 +157,7 @@ impl ControlNode {
         }
         Self {
             own: setup.identity.node(),
+            ring_cores: map.settings().ring_cores(),
             map,
             announced,
             clock: HybridClock::new(setup.holdings.newest()),

@@ -166,11 +166,6 @@ impl Assignment {
         assert!(self.demand.can_be_met(self.missing, self.slack), "shares fit zones, and caps are above shares");
     }
 
-    /// Whether all replicas of the partition are assigned.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.missing == 0
-    }
-
     /// Assigns a replica to `node`, which has none of this partition, if it has capacity and the rest stays feasible.
     pub(crate) fn take(&mut self, node: u16) -> bool {
         let free_slots = self.free_slots[usize::from(node)];

@@ -31,6 +31,8 @@ pub struct Ring {
     wanted: u8,
     /// The replication factor comes from the map: an operator has changed it.
     is_resized: bool,
+    /// The number of cores for which it is balanced.
+    cores: u16,
     placement: Placement,
     fingerprint: Fingerprint,
 }
@@ -50,16 +52,21 @@ impl Ring {
     /// The ring of `members` at `epoch`. `partitions` is a power of two; `copies` is the replication factor.
     #[must_use]
     pub fn new(epoch: Clock, members: &[Member], partitions: u16, copies: u8) -> Self {
-        let placement = placement::place(members, partitions, copies);
+        Self::for_cores(epoch, members, partitions, copies, 1)
+    }
+
+    fn for_cores(epoch: Clock, members: &[Member], partitions: u16, copies: u8, cores: u16) -> Self {
+        let placement = placement::place_for_cores(members, partitions, copies, cores);
         let fingerprint = fingerprint(&placement);
-        Self { epoch, wanted: copies, is_resized: false, placement, fingerprint }
+        Self { epoch, wanted: copies, is_resized: false, cores, placement, fingerprint }
     }
 
     /// The ring of a map. `copies` is the replication factor, unless the map has one.
     #[must_use]
     pub fn of(map: &Membership, partitions: u16, copies: u8) -> Self {
         let changed = map.settings().copies();
-        let mut ring = Self::new(map.epoch(), &map.placed(), partitions, changed.unwrap_or(copies));
+        let cores = map.settings().ring_cores();
+        let mut ring = Self::for_cores(map.epoch(), &map.placed(), partitions, changed.unwrap_or(copies), cores);
         ring.is_resized = changed.is_some();
         if mutated(Mutation::FingerprintOfMap) {
             ring.fingerprint = Fingerprint(map.digest().0);
@@ -67,10 +74,12 @@ impl Ring {
         ring
     }
 
-    /// Whether a map has the members, weights, zones and replication factor that this ring was made from.
+    /// Whether a map has the members, weights, zones and settings that this ring was made from.
     #[must_use]
     pub fn is_of(&self, map: &Membership) -> bool {
-        self.placement.members() == map.placed() && map.settings().copies().is_none_or(|copies| copies == self.wanted)
+        self.placement.members() == map.placed()
+            && map.settings().ring_cores() == self.cores
+            && map.settings().copies().is_none_or(|copies| copies == self.wanted)
     }
 
     /// The largest clock of the map that it was made from.

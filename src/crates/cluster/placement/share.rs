@@ -43,6 +43,12 @@ impl Share {
         self.above / self.below
     }
 
+    /// The share, rounded down and rounded up.
+    pub(crate) fn rounded(self) -> (u32, u32) {
+        let count = |replicas| u32::try_from(replicas).expect("a share is at most all partitions");
+        (count(self.floor()), count(self.above.div_ceil(self.below)))
+    }
+
     /// The share in thousandths of a replica, rounded down, for reports.
     pub(crate) fn per_mille(self) -> u64 {
         u64::try_from(self.above * 1000 / self.below).expect("a share is at most all partitions")

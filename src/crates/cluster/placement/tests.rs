@@ -1,5 +1,7 @@
 //! Placement over random clusters: nothing but the members counts, caps and zones are kept, little moves.
 
+mod cores;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;

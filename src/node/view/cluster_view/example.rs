@@ -68,6 +68,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,
         finalized_version: annulus_cluster::base::feature::LAST_UNGATED_VERSION,
+        ring_cores: 1,
         restore_spans_rebalance: false,
         unaccepted_loss: None,
         other_founding: None,

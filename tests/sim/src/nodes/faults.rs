@@ -395,6 +395,7 @@ impl World {
                 self.faults.leaving.push(leaving);
                 format!("LEAVE {}", client_address(leaving))
             }
+            Kind::Weigh if staying.len() > COPIES && random.one_in(3) => format!("RING-CORES {}", random.between(1, 4)),
             Kind::Weigh if staying.len() > COPIES => {
                 format!("WEIGHT {} {}", client_address(*random.pick(&staying)), random.pick(&[20, 400]))
             }

@@ -34,6 +34,7 @@ mod readiness;
 mod renames;
 mod repeated_sets;
 mod replication;
+mod ring_cores;
 mod scripted;
 mod service_level;
 mod sloppy_reads;

@@ -29,10 +29,12 @@ pub enum Setting {
     NewestLoss = 2,
     /// The raw clock of the newest such loss that an operator has accepted.
     AcceptedLoss = 3,
+    /// The number of cores for which the ring is balanced: see [`Settings::ring_cores`].
+    RingCores = 4,
 }
 
 impl Setting {
-    const ALL: &[Self] = &[Self::FinalizedVersion, Self::NewestLoss, Self::AcceptedLoss];
+    const ALL: &[Self] = &[Self::FinalizedVersion, Self::NewestLoss, Self::AcceptedLoss, Self::RingCores];
 
     /// The setting whose discriminant this is.
     #[must_use]
@@ -44,7 +46,7 @@ impl Setting {
     #[must_use]
     pub fn needed_version(self, value: u64) -> u32 {
         match self {
-            Self::NewestLoss | Self::AcceptedLoss => Feature::NumberedSettings.since_version(),
+            Self::NewestLoss | Self::AcceptedLoss | Self::RingCores => Feature::NumberedSettings.since_version(),
             Self::FinalizedVersion => {
                 u32::from(u16::try_from(value).unwrap_or(u16::MAX)).max(Feature::NumberedSettings.since_version())
             }

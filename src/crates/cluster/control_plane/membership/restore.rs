@@ -83,6 +83,10 @@ impl Membership {
                 out.extend_from_slice(member.zone.name().as_bytes());
                 out.push(u8::MAX);
             }
+            // Older versions compute the same digest for the rings that they know.
+            if self.settings.ring_cores() > 1 {
+                out.extend_from_slice(&self.settings.ring_cores().to_le_bytes());
+            }
             if let Some(cut) = cut {
                 out.extend_from_slice(&cut.to_le_bytes());
             }

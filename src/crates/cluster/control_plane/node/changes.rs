@@ -15,6 +15,7 @@ use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
+use crate::bugs;
 use crate::control_plane::datagram::News;
 use crate::control_plane::flushall::{Flush, question};
 use crate::control_plane::membership::{
@@ -410,7 +411,9 @@ impl ControlNode {
         self.removals.note(now_us, node, &self.map);
         // The node's address may have changed.
         self.addresses.remove(&node);
-        if self.placed(node) != before {
+        let ring_cores = self.map.settings().ring_cores();
+        let has_other_cores = std::mem::replace(&mut self.ring_cores, ring_cores) != ring_cores;
+        if self.placed(node) != before || (has_other_cores && !bugs::RING_CORES_CHANGE_NO_RING.is_on()) {
             // A node that has just started has a stale ring or none, so it does not wait.
             let is_settled = self.has_owners && (self.is_founder || !self.introduction.is_first());
             let wait_us = if is_settled { self.limits.ring_settle_us } else { 0 };

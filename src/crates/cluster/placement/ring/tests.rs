@@ -42,7 +42,19 @@ fn the_ring_never_changes_silently() {
     assert_eq!(ours, golden, "{ours:#x?}");
 }
 
-/// The same in a form that can be read: eight partitions of five nodes.
+/// The same for the rings of clusters with `ring-cores`.
+#[test]
+#[ignore = "slow"]
+fn the_balanced_ring_never_changes_silently() {
+    let golden = [((4, 1, 1024, 8), 0), ((7, 2, 64, 3), 0), ((13, 4, 4096, 2), 0), ((30, 5, 8192, 48), 0)];
+    let ours = golden.map(|(of, _)| {
+        let (nodes, zones, partitions, cores) = of;
+        (of, Ring::for_cores(Clock::ZERO, &members(nodes, zones), partitions, 3, cores).fingerprint().0)
+    });
+    assert_eq!(ours, golden, "{ours:#x?}");
+}
+
+/// Eight partitions of five nodes, in a form that can be read.
 #[test]
 fn a_small_ring_is_this_one() {
     let ring = ring(&members(5, 1), 8, 3);
