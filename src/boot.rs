@@ -163,6 +163,9 @@ fn run_node(config: &Config, log: logging::LogHandle, signals: &Signals) -> Resu
     }
     let security = Security::read(&config)?;
     let _lock = DataLock::acquire(&config.data).map_err(|error| BootError::Data(error.to_string()))?;
+    let began_empty = !config.data.join(crate::node_meta::FILE_NAME).exists();
+    let own_partitions = config.partitions;
+    config.partitions = partition_count::least_possible(&config, began_empty);
     preflight(&config)?.log_warnings();
     let locked_at = Instant::now();
     config.fit_clients_into(check::raise_descriptor_limit());
@@ -176,12 +179,14 @@ fn run_node(config: &Config, log: logging::LogHandle, signals: &Signals) -> Resu
     let loading =
         loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
     let http = health.serve(&config, &security).map_err(|error| BootError::System(error.to_string()))?;
-    let began_empty = !config.data.join(crate::node_meta::FILE_NAME).exists();
+    let checked_partitions = std::mem::replace(&mut config.partitions, own_partitions);
     let (meta_file, mut meta, migrate_from) =
         identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), &config), &health.startup)?;
     if meta.partitions != config.partitions {
         tracing::info!(partitions = meta.partitions, "this node takes the number of partitions from its seed");
         config.partitions = meta.partitions;
+    }
+    if config.partitions > checked_partitions {
         // More partitions need more descriptors.
         preflight(&config)?;
         config.fit_clients_into(check::raise_descriptor_limit());
@@ -245,7 +250,7 @@ fn run_node(config: &Config, log: logging::LogHandle, signals: &Signals) -> Resu
     control.iter().for_each(|control| control.wait_heard(&node));
     security::begin_serving(&node, &loading, &health.startup);
     crate::backup::schedule::start(&node);
-    let founders = FoundersWatch::start(&node, &loading, secrets)?;
+    let founders = FoundersWatch::start(&node, &loading, &meta, secrets)?;
     let ended = run(&node, &reports, &mut files);
     let told = control.map_or(Ok(()), Running::end);
     drop(links);
@@ -261,7 +266,7 @@ fn run_node(config: &Config, log: logging::LogHandle, signals: &Signals) -> Resu
     if !ended.kept_everything {
         return Err(BootError::Data("the node has ended after failed writes; its log has the cause".into()));
     }
-    Ok(if founders.end(&node.config, &meta_file)? { Next::Restart } else { Next::Exit })
+    Ok(if founders.end(&node, &meta_file)? { Next::Restart } else { Next::Exit })
 }
 
 /// Rule: an actor that may have lost acknowledged writes never assigns a dot again.

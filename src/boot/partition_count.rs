@@ -2,11 +2,12 @@
 //!
 //! The default depends on the node's cores, but all members need the same number. So a directory keeps its number, and an
 //! empty node takes that of a seed. Founders that start at the same time have stored their own defaults before they meet.
-//! Those with the smaller number then restart with the larger one.
+//! Those with the smaller number then restart with the larger one, and so do the newcomers that they have introduced.
 //!
-//! Invariant: a stored number changes only while no member is Active, and so before the node has any data.
+//! Invariant: a stored number changes only before the node has any data. It rises only once, so the restarts end.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,13 +15,13 @@ use annulus_net::handshake::{HandshakeError, RefusalCode};
 
 use super::loading::Loading;
 use super::{BootError, begin_shutdown, identity, introduction, membership, peers};
-use crate::config::Config;
+use crate::config::{Config, ConfigLimits};
 use crate::node::Node;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::{members_file, replica_states_file};
-use crate::node_meta::{self, ClusterMeta, NodeMeta, SharedMeta};
+use crate::node_meta::{self, NodeMeta, SharedMeta};
 
-/// The interval at which a waiting founder asks its seeds.
+/// The interval at which a waiting node asks its seeds.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 /// A seed that keeps a smaller number for this long has the setting, or does not know this node. So this node follows it.
 const FOLLOW_SMALLER_AFTER: Duration = Duration::from_secs(10);
@@ -44,29 +45,45 @@ pub(super) fn in_refusal(refusal: &HandshakeError) -> Option<u32> {
     refusal.detail.rsplit(' ').next()?.parse().ok()
 }
 
-/// Watches the seeds of a waiting founder, and stops the node if it must take their number.
+/// The number for the checks at the start. An empty node with seeds may get a smaller number than its default.
+pub(super) fn least_possible(config: &Config, is_empty: bool) -> u32 {
+    if is_empty && may_follow_seeds(config) {
+        config.partitions.min(ConfigLimits::PARTITIONS)
+    } else {
+        config.partitions
+    }
+}
+
+fn may_follow_seeds(config: &Config) -> bool {
+    !config.is_given("partitions") && config.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty())
+}
+
+/// Watches the seeds until the cluster is founded, and stops the node if it must take their number.
 #[derive(Debug, Default)]
 pub(super) struct FoundersWatch {
     agreed: Arc<OnceLock<u32>>,
 }
 
 impl FoundersWatch {
-    /// Starts the thread if the node is such a founder.
+    /// Starts the thread if the node is a waiting founder, or if this process has found its directory empty.
     pub(super) fn start(
         node: &Arc<Node>,
         loading: &Arc<Loading>,
+        meta: &NodeMeta,
         secrets: Option<ClusterSecrets>,
     ) -> Result<Self, BootError> {
         let watch = Self::default();
-        if node.founding().is_none() || node.config.is_given("partitions") {
+        if !has_no_data_yet(node, meta) || !may_follow_seeds(&node.config) {
             return Ok(watch);
         }
+        // Each change of the number takes a new layout.
+        let may_rise = meta.layout == 1;
         let node = Arc::clone(node);
         let loading = Arc::clone(loading);
         let agreed = Arc::clone(&watch.agreed);
         let run = move || {
-            if let Some(partitions) = wait_for_other_number(&node, secrets.as_ref()) {
-                tracing::info!(partitions, "another founder has another number of partitions: restarting with that");
+            if let Some(partitions) = wait_for_other_number(&node, secrets.as_ref(), may_rise) {
+                tracing::info!(partitions, "a founder has another number of partitions: restarting with that");
                 agreed.get_or_init(|| partitions);
                 begin_shutdown(&node, &loading);
             }
@@ -77,9 +94,11 @@ impl FoundersWatch {
     }
 
     /// Stores the number that the node has stopped for, if any. Returns whether the node is to start again.
-    pub(super) fn end(self, config: &Config, meta: &SharedMeta) -> Result<bool, BootError> {
+    pub(super) fn end(self, node: &Node, meta: &SharedMeta) -> Result<bool, BootError> {
         let Some(&partitions) = self.agreed.get() else { return Ok(false) };
-        if !membership::stored_map(config)?.placed().is_empty() {
+        let config = &node.config;
+        let is_empty = has_no_data_yet(node, &meta.lock().expect("a panic ends the process").1);
+        if !is_empty || !membership::stored_map(config)?.placed().is_empty() {
             // The founding has begun meanwhile, with the number that the node has.
             return Ok(true);
         }
@@ -95,22 +114,27 @@ impl FoundersWatch {
         let new =
             NodeMeta::found(config.core_count(), partitions).map_err(|error| BootError::Data(error.to_string()))?;
         identity::save(meta, |meta| {
-            assert!(meta.cluster.founding > 0, "only a node without data changes its partitions");
             meta.node_id = new.node_id;
             meta.partitions = partitions;
             // The next start removes the log of the old layout.
             meta.layout += 1;
-            meta.cluster = ClusterMeta { has_others: false, ..meta.cluster };
+            // A newcomer must go on expecting others.
+            meta.cluster.has_others = meta.cluster.founding == 0;
         })?;
         Ok(true)
     }
 }
 
-/// Returns the number that this founder must take, or `None` once the founding has begun with its own.
-fn wait_for_other_number(node: &Node, secrets: Option<&ClusterSecrets>) -> Option<u32> {
+/// Whether the node has no data as long as it knows of no Active member. Any other node may only have lost its map.
+fn has_no_data_yet(node: &Node, meta: &NodeMeta) -> bool {
+    meta.cluster.founding > 0 || node.began_empty.load(Ordering::Relaxed)
+}
+
+/// Returns the number that this node must take, or `None` once the founding has begun with its own.
+fn wait_for_other_number(node: &Node, secrets: Option<&ClusterSecrets>, may_rise: bool) -> Option<u32> {
     let introduce = peers::introducer(secrets, &node.config);
     let own = node.map.partitions();
-    let is_waiting = || node.founding().is_some() && node.view.get().active().next().is_none();
+    let is_waiting = || node.view.get().active().next().is_none();
     let mut differs_since: Option<Instant> = None;
     loop {
         std::thread::sleep(ASK_EVERY);
@@ -118,7 +142,7 @@ fn wait_for_other_number(node: &Node, secrets: Option<&ClusterSecrets>) -> Optio
             return None;
         }
         let numbers = introduction::partitions_of_seeds(node, &introduce);
-        let Some(other) = numbers.into_iter().filter(|number| *number != own).max() else {
+        let Some(other) = numbers.into_iter().filter(|number| *number < own || *number > own && may_rise).max() else {
             differs_since = None;
             continue;
         };

@@ -41,10 +41,14 @@ pub(super) fn introducer(
         let mut answer = ask_for_introduction(secrets, &asking, config, address);
         if let Err(HandshakeFailed::Refused(refusal)) = &answer
             && let Some(partitions) = super::partition_count::in_refusal(refusal)
-            && config.accepts_partitions(partitions)
         {
-            asking.partitions = partitions;
-            answer = ask_for_introduction(secrets, &asking, config, address);
+            if partitions < config.core_count().into() {
+                return Err(format!("{address} has {partitions} partitions: set `cores` to at most that number"));
+            }
+            if config.accepts_partitions(partitions) {
+                asking.partitions = partitions;
+                answer = ask_for_introduction(secrets, &asking, config, address);
+            }
         }
         let told = answer.map_err(|error| format!("{address} {error}"))?;
         // Only a complete handshake proves that the number is from a node with the secret.

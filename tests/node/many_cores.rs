@@ -61,6 +61,12 @@ fn serves_and_recovers(cores: usize) {
     node.stop();
 }
 
+fn wait_for_restart(node: &Node) {
+    wait_until("a founder to start again", || {
+        node.said().lines().filter(|line| line.starts_with("ready ")).count() == 2
+    });
+}
+
 fn partitions(client: &mut Client) -> String {
     String::from_utf8_lossy(client.words("CONFIG GET partitions").items()[1].bytes()).into_owned()
 }
@@ -92,9 +98,7 @@ fn founders_take_the_largest_number_of_partitions_and_balance_the_ring_for_the_m
         of_four(options).without("--seeds").argument("--seeds").argument(&itself)
     });
     for number in 0..2 {
-        wait_until("a small founder to start again", || {
-            cluster.node(number).said().lines().filter(|line| line.starts_with("ready ")).count() == 2
-        });
+        wait_for_restart(cluster.node(number));
         assert_eq!(partitions(&mut cluster.client(number)), "2048");
     }
     let fourth = of_four(cluster.options_at(&cluster.place_beside(), "test", cluster.secret())).start();
@@ -110,6 +114,24 @@ fn founders_take_the_largest_number_of_partitions_and_balance_the_ring_for_the_m
     let large =
         answer["nodes"].items().iter().map(fields).find(|node| node["cores"].integer() == 9).expect("it is listed");
     assert!(large["most_partitions"].integer() - large["fewest_partitions"].integer() <= 2, "{large:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_founder_follows_a_smaller_number_that_is_set() {
+    let mut cluster =
+        Cluster::start_with("smaller-founder", 2, |options, _| options.without("--found").argument("--found=3"));
+    let configuration = cluster.path().join("annulus.toml");
+    std::fs::write(&configuration, "partitions = 64\n").expect("the file can be written");
+    cluster.kill(1);
+    cluster.wipe(1);
+    let itself = cluster.places[1].as_seed();
+    cluster.restart_with(1, |options| {
+        let options = options.without("--found").argument("--found=3").without("--seeds").argument("--seeds");
+        options.argument(&itself).argument("--config").argument(&configuration.to_string_lossy())
+    });
+    wait_for_restart(cluster.node(0));
+    assert_eq!(partitions(&mut cluster.client(0)), "64");
 }
 
 #[test]
