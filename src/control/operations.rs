@@ -119,12 +119,9 @@ impl<H: Host> Control<H> {
     /// Applies the changes. An operator who learns that a node has left may stop it, and this node too, so the reply
     /// waits until other members know.
     fn make(&mut self, asker: Asker, request: &AdminRequest) -> Result<(), Refusal> {
-        let mut changes = request.changes.clone();
-        // Apply leaves and removals last, so that the replacements are Active by then.
-        changes.sort_by_key(|(_, change)| matches!(change, MapChange::Leave | MapChange::Remove));
         let waits = matches!(request.manner, AdminMode::Waits | AdminMode::AsPlanned(_));
         let mut until = VecDeque::from([Until::Heard { until_us: self.now().steady_us + TIMEOUT_US }]);
-        for (node, change) in changes {
+        for (node, change) in plan::in_order(&request.changes) {
             if change == MapChange::Join {
                 self.balance_for_join(node);
             }

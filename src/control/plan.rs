@@ -24,7 +24,7 @@ impl<H: Host> Control<H> {
         let (map, ring) = (self.control.map(), self.routing.ring());
         let mut planned = map.clone();
         let mut clock = HybridClock::new(map.epoch());
-        for (node, change) in changes {
+        for (node, change) in &in_order(changes) {
             if *change == MapChange::Join
                 && let Some(value) = planned.ring_cores_for_join(*node, ring.wanted())
             {
@@ -50,6 +50,13 @@ impl<H: Host> Control<H> {
             nodes: nodes.into_iter().map(|(node, (before, after))| (node, before, after)).collect(),
         })
     }
+}
+
+/// The changes in the order in which they are made. Leaves and removals come last, so that the replacements are Active.
+pub(super) fn in_order(changes: &[(NodeId, MapChange)]) -> Vec<(NodeId, MapChange)> {
+    let mut changes = changes.to_vec();
+    changes.sort_by_key(|(_, change)| matches!(change, MapChange::Leave | MapChange::Remove));
+    changes
 }
 
 /// A fingerprint of the members and their roles, weights and zones, and of the settings that shape the ring.

@@ -207,6 +207,18 @@ mod tests {
         assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
     }
 
+    /// The fixture is that of a member of four, whose operator has set `ring-cores` to 16.
+    #[test]
+    fn format_4_holds_ring_cores() {
+        let stored = include_bytes!("../../../tests/fixtures/members-4-ring-cores");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let found = read(directory.path()).unwrap().unwrap();
+        assert_eq!((found.placed().len(), found.settings().ring_cores()), (4, 16));
+        write(directory.path(), &found).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
+    }
+
     #[test]
     fn a_map_without_settings_keeps_format_1() {
         let directory = tempfile::tempdir().unwrap();

@@ -12,19 +12,26 @@
 //!
 //! The edges into the sink have room for exactly all replicas, so every node gets at least its share, rounded down.
 //!
+//! The roundings of short ranges could add up to an overloaded node. So the edge for one more replica costs much for a
+//! node that is too far ahead of its share, and nothing for one that is too far behind.
+//!
 //! Invariant: a flow for all replicas exists, because the shares are a fractional one.
 
 use std::ops::Range;
 
-use super::flow::{Flow, SINK, Vertex};
+use super::flow::{EdgeId, Flow, SINK, Vertex};
 use super::score::Score;
-use super::share::{self, Spread};
+use super::share::{self, Share, Spread};
 use crate::base::ids::PartitionId;
 
 /// A longer range is balanced in equal parts, because the time grows with the square of the length.
-const RANGE_PARTITIONS_MAX: u32 = 512;
+const RANGE_PARTITIONS_MAX: u32 = 256;
 /// The low bits of a score that its cost drops, so that the cost of any path fits 63 bits.
 const DROPPED_SCORE_BITS: u32 = 16;
+/// More than the cost of any score.
+const ROUNDING_COST: i64 = 1 << (u64::BITS - DROPPED_SCORE_BITS - 2);
+/// A node's replicas may differ from its share by this many per cent, or by one, before that decides its roundings.
+const SLACK_PER_CENT: u64 = 4;
 
 /// What placement needs to know of the members. The slices are indexed by member, and `spreads` by zone.
 pub(super) struct Candidates<'a> {
@@ -35,6 +42,12 @@ pub(super) struct Candidates<'a> {
     pub(super) copies: u32,
 }
 
+impl Candidates<'_> {
+    fn shares(&self, partitions: u32) -> Vec<Share> {
+        share::shares(self.nodes, self.spreads, partitions, self.copies)
+    }
+}
+
 /// The replicas of all partitions.
 pub(super) struct Balanced {
     /// For each partition, the indexes of its members.
@@ -43,14 +56,47 @@ pub(super) struct Balanced {
     pub(super) caps: Vec<u32>,
 }
 
+/// A member's account over the ranges so far.
+#[derive(Debug, Clone, Copy, Default)]
+struct Account {
+    replicas: u32,
+    cap: u32,
+    /// Its share, and how far it may be from that, in thousandths of a replica.
+    share: u64,
+    slack: u64,
+}
+
+impl Account {
+    /// Adds a range's share, and returns the cost of rounding it up.
+    fn add_share(&mut self, share: Share) -> i64 {
+        let (least, most) = share.rounded();
+        self.share += share.per_mille();
+        self.cap += most;
+        let total = |more: u32| 1000 * u64::from(self.replicas + more);
+        if total(most) > self.share + self.slack {
+            2 * ROUNDING_COST
+        } else if total(least) + self.slack < self.share {
+            0
+        } else {
+            ROUNDING_COST
+        }
+    }
+}
+
 /// Places `partitions` for nodes with this number of cores.
 pub(super) fn balance(candidates: &Candidates<'_>, partitions: u16, cores: u16) -> Balanced {
-    let mut balanced = Balanced { owners: Vec::new(), caps: vec![0; candidates.nodes.len()] };
+    let account =
+        |share: Share| Account { slack: (share.per_mille() * SLACK_PER_CENT / 100).max(1000), ..Account::default() };
+    let mut accounts: Vec<Account> = candidates.shares(partitions.into()).into_iter().map(account).collect();
+    let mut owners = Vec::with_capacity(partitions.into());
     for range in ranges(partitions, cores) {
-        balanced.add_range(candidates, range);
+        for row in place_range(candidates, range, &mut accounts) {
+            row.iter().for_each(|member| accounts[usize::from(*member)].replicas += 1);
+            owners.push(row);
+        }
     }
-    assert_eq!(balanced.owners.len(), usize::from(partitions), "the ranges cover all partitions");
-    balanced
+    assert_eq!(owners.len(), usize::from(partitions), "the ranges cover all partitions");
+    Balanced { owners, caps: accounts.iter().map(|account| account.cap).collect() }
 }
 
 /// The ranges that are balanced separately. Each lies within the range of one core: see `core_among`.
@@ -62,55 +108,52 @@ fn ranges(partitions: u16, cores: u16) -> impl Iterator<Item = Range<PartitionId
     (0..count).map(move |range| start(range)..start(range + 1))
 }
 
-impl Balanced {
-    fn add_range(&mut self, candidates: &Candidates<'_>, range: Range<PartitionId>) {
-        let mut flow = Flow::new();
-        let nodes = self.add_nodes(&mut flow, candidates, (range.end - range.start).into());
-        let further_replicas = candidates.copies - candidates.spreads.iter().map(|spread| spread.least).sum::<u32>();
-        let mut sources = Vec::new();
-        let mut choices = Vec::new();
-        for partition in range {
-            let further = flow.add_vertex();
-            let mut zones = Vec::new();
-            for spread in candidates.spreads {
-                let zone = flow.add_vertex();
-                flow.add_edge(further, zone, spread.most - spread.least, 0);
-                sources.extend((0..spread.least).map(|_| zone));
-                zones.push(zone);
-            }
-            sources.extend((0..further_replicas).map(|_| further));
-            for (((_, zone), score), node) in candidates.nodes.iter().zip(candidates.scores).zip(&nodes) {
-                let cost = i64::try_from(score.of(partition) >> DROPPED_SCORE_BITS).expect("its high bits are 0");
-                choices.push(flow.add_edge(zones[usize::from(*zone)], *node, 1, cost));
-            }
+/// The members of each partition of a range.
+fn place_range(candidates: &Candidates<'_>, range: Range<PartitionId>, accounts: &mut [Account]) -> Vec<Vec<u16>> {
+    let mut flow = Flow::new();
+    let nodes = add_nodes(&mut flow, candidates, (range.end - range.start).into(), accounts);
+    let further_replicas = candidates.copies - candidates.spreads.iter().map(|spread| spread.least).sum::<u32>();
+    let mut sources = Vec::new();
+    let mut choices = Vec::new();
+    for partition in range {
+        let further = flow.add_vertex();
+        let mut zones = Vec::new();
+        for spread in candidates.spreads {
+            let zone = flow.add_vertex();
+            flow.add_edge(further, zone, spread.most - spread.least, 0);
+            sources.extend((0..spread.least).map(|_| zone));
+            zones.push(zone);
         }
-        for source in sources {
-            flow.send(source);
-        }
-        for edges in choices.chunks_exact(nodes.len()) {
-            let chosen = (0..).zip(edges).filter(|(_, edge)| flow.is_used(**edge));
-            self.owners.push(chosen.map(|(member, _)| member).collect());
+        sources.extend((0..further_replicas).map(|_| further));
+        for (((_, zone), score), node) in candidates.nodes.iter().zip(candidates.scores).zip(&nodes) {
+            let cost = i64::try_from(score.of(partition) >> DROPPED_SCORE_BITS).expect("its high bits are 0");
+            choices.push(flow.add_edge(zones[usize::from(*zone)], *node, 1, cost));
         }
     }
+    for source in sources {
+        flow.send(source);
+    }
+    let members = |edges: &[EdgeId]| {
+        (0..).zip(edges).filter(|(_, edge)| flow.is_used(**edge)).map(|(member, _)| member).collect()
+    };
+    choices.chunks_exact(nodes.len()).map(members).collect()
+}
 
-    /// Adds a vertex for each node, with room for its share of a range of so many partitions.
-    fn add_nodes(&mut self, flow: &mut Flow, candidates: &Candidates<'_>, partitions: u32) -> Vec<Vertex> {
-        let shares = share::shares(candidates.nodes, candidates.spreads, partitions, candidates.copies);
-        let rounded_up = flow.add_vertex();
-        let mut rest = partitions * candidates.copies;
-        let mut nodes = Vec::new();
-        for (share, cap) in shares.into_iter().zip(&mut self.caps) {
-            let (least, most) = share.rounded();
-            let node = flow.add_vertex();
-            flow.add_edge(node, SINK, least, 0);
-            flow.add_edge(node, rounded_up, most - least, 0);
-            nodes.push(node);
-            rest -= least;
-            *cap += most;
-        }
-        flow.add_edge(rounded_up, SINK, rest, 0);
-        nodes
+/// Adds a vertex for each node, with room for its share of a range of so many partitions.
+fn add_nodes(flow: &mut Flow, candidates: &Candidates<'_>, partitions: u32, accounts: &mut [Account]) -> Vec<Vertex> {
+    let rounded_up = flow.add_vertex();
+    let mut rest = partitions * candidates.copies;
+    let mut nodes = Vec::new();
+    for (share, account) in candidates.shares(partitions).into_iter().zip(accounts) {
+        let (least, most) = share.rounded();
+        let node = flow.add_vertex();
+        flow.add_edge(node, SINK, least, 0);
+        flow.add_edge(node, rounded_up, most - least, account.add_share(share));
+        nodes.push(node);
+        rest -= least;
     }
+    flow.add_edge(rounded_up, SINK, rest, 0);
+    nodes
 }
 
 #[cfg(test)]

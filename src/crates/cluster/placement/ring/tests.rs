@@ -46,7 +46,12 @@ fn the_ring_never_changes_silently() {
 #[test]
 #[ignore = "slow"]
 fn the_balanced_ring_never_changes_silently() {
-    let golden = [((4, 1, 1024, 8), 0), ((7, 2, 64, 3), 0), ((13, 4, 4096, 2), 0), ((30, 5, 8192, 48), 0)];
+    let golden = [
+        ((4, 1, 1024, 8), 0xe8de_272e_ef64_78fd),
+        ((7, 2, 64, 3), 0x0018_0754_400a_ce8e),
+        ((13, 4, 4096, 2), 0xed69_24f7_4a50_40a4),
+        ((30, 5, 8192, 48), 0x935a_cc65_c50f_d5b3),
+    ];
     let ours = golden.map(|(of, _)| {
         let (nodes, zones, partitions, cores) = of;
         (of, Ring::for_cores(Clock::ZERO, &members(nodes, zones), partitions, 3, cores).fingerprint().0)

@@ -60,6 +60,18 @@ fn a_join_at_30_members_moves_under_three_times_the_minimum() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn the_roundings_of_short_ranges_do_not_add_up() {
+    for (nodes, zones, cores) in [(30, 1, 64), (100, 3, 64), (300, 1, 8)] {
+        let placement = place_for_cores(&equal_members(1, nodes, zones), 1024, 3, cores);
+        for load in placement.loads() {
+            let fair = load.share_per_mille as f64 / 1000.0;
+            assert!((f64::from(load.copies) - fair).abs() <= (0.05 * fair).max(1.5), "{load:?} of {nodes}");
+        }
+    }
+}
+
 /// 8,192 partitions are the default for 64 cores. The ranges of all cores are alike, so two of them stand for all.
 #[test]
 #[ignore = "slow"]
