@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub(crate) mod call;
+pub(crate) mod compression;
 pub mod connection;
 pub mod data;
 pub(crate) mod detached;

@@ -292,7 +292,7 @@ impl<D: Disk> Engine<D> {
         value::is_typed(value)
             && (self.is_memory() || value::is_paged(value))
             && !value::only_removes(value)
-            && !value::is_string_with_receipts(value)
+            && !value::is_string(value)
     }
 
     /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.

@@ -140,10 +140,10 @@ fn cluster_id(node: &Node) -> String {
 }
 
 pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
-    let keyspace = |(Keyspace { name, policy }, cut_off_after): (&Keyspace, _)| KeyspaceBackup {
+    let keyspace = |(Keyspace { name, policy }, options): (&Keyspace, _)| KeyspaceBackup {
         database: name.database().number(),
         prefix: name.prefix().to_vec(),
-        policy: keyspaces::words_of(policy, cut_off_after),
+        policy: keyspaces::words_of(policy, options),
     };
     let (view, users) = (node.view.get(), node.users.table());
     let mut deleted_users = Vec::new();

@@ -25,6 +25,7 @@ use annulus_object::value::{self, CollectionType, Element};
 
 use super::Args;
 use super::acl::cache::ScriptCaller;
+use super::compression::Compression;
 use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
 use super::events::{EventLog, EventSource};
@@ -135,6 +136,7 @@ pub(crate) struct CollectionState {
     /// A script has stopped at a call that only a transaction serves, such as one on another key.
     pub(super) needs_transaction: bool,
     pub(crate) events: EventLog,
+    pub(crate) compression: Compression,
 }
 
 impl CollectionState {
@@ -157,6 +159,7 @@ impl CollectionState {
             refuses_streams: self.refuses_streams,
             field_expiry: self.field_expiry,
             events: self.events.with_same_settings(),
+            compression: self.compression.clone(),
             ..Self::default()
         }
     }
@@ -171,6 +174,7 @@ impl CollectionState {
             needs_thread: false,
             needs_transaction: false,
             events: self.events.with_same_settings(),
+            compression: self.compression.clone(),
             ..*self
         }
     }
@@ -348,6 +352,11 @@ impl<'a> Call<'a> {
     #[inline(always)]
     fn complete(&mut self, access: Access) {
         self.key.close_empty_tree();
+        if self.scope.collections.compression.is_on()
+            && let Some(name) = self.scope.key_name
+        {
+            self.key.compress_string(name, &mut self.scope.collections.compression);
+        }
         let is_read = || access == Access::Read || self.row.has(super::table::flag::READONLY);
         match self.key.was_found() {
             Some(true) if is_read() => *self.scope.hits += 1,

@@ -9,6 +9,7 @@ mod change;
 mod field_expiry;
 mod siblings;
 mod stream;
+mod strings;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use super::several_keys::inputs::bounded_range;
 pub(crate) use change::{Change, NewValue};
 pub(crate) use field_expiry::watched_version;
 pub(crate) use siblings::{SiblingValues, rivals_among};
+pub(crate) use strings::{plain_content, plain_string_of, string_of};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -161,24 +163,15 @@ impl Source for Unloaded {
     }
 }
 
-/// The string in a stored value.
-#[inline]
-pub(crate) fn string_of(stored: &[u8]) -> Result<&[u8], Stop> {
-    match TypedValue::of(stored) {
-        TypedValue::String(string) => Ok(string),
-        other => Err(wrong_type(other)),
-    }
-}
-
 /// The collection in a stored value, which must have this type. A missing key stands for an empty one.
 #[inline]
 pub(crate) fn collection_of(stored: Option<&[u8]>, of_type: CollectionType) -> Result<Collection<'_>, Stop> {
-    match stored.map(TypedValue::of) {
-        None => Ok(Collection::empty(of_type)),
-        Some(TypedValue::Collection(collection)) if collection.of_type() == of_type && !collection.is_stream() => {
+    let Some(stored) = stored else { return Ok(Collection::empty(of_type)) };
+    match TypedValue::of(stored) {
+        TypedValue::Collection(collection) if collection.of_type() == of_type && !collection.is_stream() => {
             Ok(collection)
         }
-        Some(other) => Err(wrong_type(other)),
+        _ => Err(wrong_type(stored)),
     }
 }
 
@@ -194,9 +187,11 @@ pub(super) fn elements_of(content: Option<Content<'_>>, of_type: CollectionType)
 }
 
 #[cold]
-fn wrong_type(found: TypedValue<'_>) -> Stop {
-    match found {
-        TypedValue::Unknown => "ERR the value was written by a newer version: upgrade this node".into(),
+fn wrong_type(stored: &[u8]) -> Stop {
+    match TypedValue::of(stored) {
+        TypedValue::Unknown if !value::is_string(stored) => {
+            "ERR the value was written by a newer version: upgrade this node".into()
+        }
         _ => WRONG_TYPE.into(),
     }
 }
@@ -230,12 +225,23 @@ pub(crate) struct Draft<'a> {
     was_found: Option<bool>,
     /// The command has begun an edit, which may be in place and so leave no `change`.
     is_edited: bool,
+    /// The key's string, if it is compressed and the command has read it.
+    decompressed: Vec<u8>,
 }
 
 impl<'a> Draft<'a> {
     #[inline]
     pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
-        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None, is_edited: false }
+        Self {
+            source,
+            args,
+            now_ms,
+            default_expiry_ms: 0,
+            change: Change::None,
+            was_found: None,
+            is_edited: false,
+            decompressed: Vec::new(),
+        }
     }
 
     /// This draft with an expiry for the values that are created without one.
@@ -252,19 +258,9 @@ impl<'a> Draft<'a> {
     /// The key's value in its stored form.
     #[inline]
     pub(crate) fn stored(&mut self) -> Result<Option<&[u8]>, Stop> {
-        let bytes = match &self.change {
-            Change::None | Change::Expiry(_) => self.source.bytes()?,
-            Change::Set { value, .. } => Some(value.bytes(self.args)).filter(|bytes| !value::is_hidden(bytes)),
-            Change::Delete | Change::SetAndDelete => None,
-        };
+        let bytes = stored_after(&self.change, self.args, self.source)?;
         self.was_found = Some(bytes.is_some());
         Ok(bytes)
-    }
-
-    /// The key's string.
-    #[inline]
-    pub(crate) fn string(&mut self) -> Result<Option<&[u8]>, Stop> {
-        self.stored()?.map(string_of).transpose()
     }
 
     /// The key's value, or its tree.
@@ -366,7 +362,7 @@ impl<'a> Draft<'a> {
             Some(Content::Tree(tree)) if tree.of_type() == of_type && tree.is_stream() == plan.is_stream => {
                 tree.root_header()
             }
-            Some(Content::Stored(stored)) => return Err(wrong_type(TypedValue::of(stored))),
+            Some(Content::Stored(stored)) => return Err(wrong_type(stored)),
             _ => return Err(WRONG_TYPE.into()),
         };
         if self.draft_tree().is_some() {
@@ -463,7 +459,8 @@ impl<'a> Draft<'a> {
         let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
         let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
-        let bytes = compute(old.map(|old| string_of(old.bytes)).transpose()?)?;
+        let mut buffer = Vec::new();
+        let bytes = compute(old.map(|old| string_of(old.bytes, &mut buffer)).transpose()?)?;
         let bytes = value::escaped(&bytes).map_or(bytes, Computed::from_vec);
         self.apply(Change::Set { value: NewValue::Derived(bytes), expires_at_ms }, &[]);
         Ok(())
@@ -651,6 +648,16 @@ impl Source for Draft<'_> {
     fn close_tree(&mut self) {
         self.source.close_tree();
     }
+}
+
+/// A key's stored value after the change of a command with these arguments.
+#[inline]
+fn stored_after<'v>(change: &'v Change, args: Args<'v>, source: &'v mut dyn Source) -> Result<Option<&'v [u8]>, Stop> {
+    Ok(match change {
+        Change::None | Change::Expiry(_) => source.bytes()?,
+        Change::Set { value, .. } => Some(value.bytes(args)).filter(|bytes| !value::is_hidden(bytes)),
+        Change::Delete | Change::SetAndDelete => None,
+    })
 }
 
 /// A key's content after the change of a command with these arguments.

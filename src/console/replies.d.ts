@@ -58,7 +58,8 @@ interface Move extends Figures<"partitions" | "bytes_left" | "bytes_per_second">
 type Keyspace = { prefix: string; db: number };
 type Policy = Keyspace &
   Numbers<"n" | "r" | "w" | "pr" | "pw" | "dw"> &
-  Record<"preset" | "when_cut_off" | "cut_off_after" | "conflicts" | "durability" | "ttl" | "index", string | null>;
+  Record<"preset" | "when_cut_off" | "cut_off_after" | "conflicts", string | null> &
+  Record<"durability" | "ttl" | "index" | "compression", string | null>;
 
 interface Keyspaces {
   policies: Policy[];

@@ -21,6 +21,8 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     let on_probation = execution.replication.on_probation();
     let figures = [
         (Metric::AdmissionWindow, if core.cluster.is_standalone() { 0 } else { execution.window_size() as u64 }),
+        (Metric::CompressionPlainBytes, core.collections.compression.plain_bytes),
+        (Metric::CompressionStoredBytes, core.collections.compression.stored_bytes),
         (Metric::KeyHits, core.hits),
         (Metric::KeyMisses, core.misses),
         (Metric::KeysExpired, counts.expired),

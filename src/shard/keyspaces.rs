@@ -66,8 +66,8 @@ impl<D: Disk> Shard<D> {
 }
 
 fn log_changes(before: &Keyspaces, after: &Keyspaces) {
-    for (changed, cut_off_after) in after.entries().filter(|new| before.entries().all(|old| old != *new)) {
-        let policy = words_of(&changed.policy, cut_off_after).join(" ");
+    for (changed, options) in after.entries().filter(|new| before.entries().all(|old| old != *new)) {
+        let policy = words_of(&changed.policy, options).join(" ");
         tracing::info!(keyspace = %changed.name, policy, "a keyspace has a new policy");
     }
     for dropped in before.list().iter().filter(|old| after.list().iter().all(|new| new.name != old.name)) {

@@ -76,6 +76,13 @@ impl<D: Disk> Shard<D> {
         }
     }
 
+    /// Compresses every string and page, however short it is, as soon as all members can read that.
+    #[cfg(feature = "testing")]
+    pub fn compress_everything(&mut self) {
+        self.core.collections.compression.is_forced = true;
+        self.core.cluster.configure(&mut self.core.collections);
+    }
+
     /// Sizes the page cache for a `memory-limit` below the least that the setting takes.
     #[cfg(feature = "testing")]
     pub fn limit_page_cache(&mut self, memory_limit_bytes: u64) {

@@ -145,6 +145,19 @@ fn a_node_serves_the_carts_of_the_fixture() {
     assert_eq!(strings(&client.words("SMEMBERS cart:set")), ["salt"]);
 }
 
+/// The fixture is a snapshot of a node whose keyspace `z:` has compressed a string, and the pages of a hash.
+#[test]
+fn a_node_serves_the_compressed_values_of_the_fixture() {
+    let directory = Directory::new("compression-fixture");
+    let node = restored("compression-1", &[], &directory).start();
+    let mut client = node.client();
+    assert_eq!(support::figures::fields(&client.words("DYN.KEYSPACE z:"))["compression"].bytes(), b"zstd");
+    assert_eq!(client.words("GET z:text").bytes(), "a text that repeats, ".repeat(40).as_bytes());
+    for field in 0..1000 {
+        assert_eq!(client.words(&format!("HGET z:hash {field}")).bytes(), format!("value of field {field}").as_bytes());
+    }
+}
+
 /// The fixture is a snapshot. In two of its streams `ann` has got three entries, of which `bob` has claimed the last.
 #[test]
 fn a_node_serves_the_streams_of_the_fixture() {

@@ -10,6 +10,7 @@ mod bad_input;
 mod clocks;
 mod cluster;
 mod commands;
+mod compression;
 mod configure;
 mod consistency;
 mod damaged_log;

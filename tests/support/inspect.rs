@@ -28,6 +28,13 @@ fn said(output: &Output) -> String {
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
+/// The standard output of a subcommand that must succeed.
+pub fn output(words: &[&str], directory: &Path) -> Vec<u8> {
+    let output = run(words, directory);
+    assert!(output.status.success(), "{words:?}: {}", said(&output));
+    output.stdout
+}
+
 /// Checks every checksum and every rule of the formats. An error lists the findings.
 pub fn verify(directory: &Path) -> Result<(), String> {
     let output = run(&["verify"], directory);

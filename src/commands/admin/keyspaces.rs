@@ -7,12 +7,13 @@ mod parse;
 
 use std::time::Duration;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::control_plane::membership::{SettingChange, Settings};
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::OrderedState;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::keyspace::{Conflicts, CutOffAfter, KeyspaceName, Keyspaces, Policy, Replicas};
+use annulus_object::keyspace::{Conflicts, KeyspaceName, KeyspaceOptions, Keyspaces, Policy, Replicas};
 
 use super::Fields;
 use super::changes::name_of;
@@ -23,7 +24,7 @@ use crate::config::{Config, Durability, WhenCutOff, format_long_duration};
 use crate::node::Node;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured};
 use crate::node::view::cluster_view::ClusterView;
-use parse::{CONFLICTS, INDEXES, PRESETS, PolicyLimits, WHEN_CUT_OFF};
+use parse::{COMPRESSION, CONFLICTS, INDEXES, PRESETS, PolicyLimits, WHEN_CUT_OFF};
 
 /// The members that a warning names.
 const NAMED_MAX: usize = 10;
@@ -33,7 +34,7 @@ struct EffectivePolicy {
     policy: Policy,
     quorum: Quorum,
     serves_cut_off: bool,
-    cut_off_after: CutOffAfter,
+    options: KeyspaceOptions,
     durability: Durability,
 }
 
@@ -45,18 +46,20 @@ impl EffectivePolicy {
             policy: *policy,
             quorum: Consistency::default().quorum_under(policy, &config.quorums_at(view.wanted), view.copies, None),
             serves_cut_off: policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve),
-            cut_off_after: table.cut_off_after(index),
+            options: table.cut_off_after(index),
             durability: if is_early { Durability::Interval } else { config.durability },
         }
     }
 
     fn add_to(&self, fields: Fields) -> Fields {
-        self.add_cut_off_after(self.add_policy(fields))
+        self.add_options(self.add_policy(fields))
     }
 
-    /// This field is the last of each reply, so that the older ones keep their positions.
-    fn add_cut_off_after(&self, fields: Fields) -> Fields {
-        fields.text("cut_off_after", format_ms(self.cut_off_after.as_ms().into()))
+    /// These fields are the last of each reply, so that the older ones keep their positions.
+    fn add_options(&self, fields: Fields) -> Fields {
+        fields
+            .text("cut_off_after", format_ms(self.options.as_ms().into()))
+            .optional("compression", name(&COMPRESSION, self.options.compresses()))
     }
 
     fn add_policy(&self, fields: Fields) -> Fields {
@@ -76,7 +79,7 @@ impl EffectivePolicy {
 }
 
 /// The fields and values with which KEYSPACE SET gives a keyspace this policy.
-pub(crate) fn words_of(policy: &Policy, cut_off_after: CutOffAfter) -> Vec<String> {
+pub(crate) fn words_of(policy: &Policy, options: KeyspaceOptions) -> Vec<String> {
     let Policy { r, w, pr, pw, dw, serves_cut_off, acks_early, conflicts, index, ttl_ms } = *policy;
     let count = |replicas| match replicas {
         Replicas::Count(count) => count.to_string(),
@@ -89,11 +92,12 @@ pub(crate) fn words_of(policy: &Policy, cut_off_after: CutOffAfter) -> Vec<Strin
         ("durability", acks_early.then_some("interval")),
         ("conflicts", name(&CONFLICTS, conflicts).filter(|_| conflicts != Policy::DEFAULT.conflicts)),
         ("index", name(&INDEXES, index)),
+        ("compression", options.compresses().then_some("zstd")),
     ];
     let named = named.map(|(field, word)| (field, word.map(str::to_owned)));
     let durations = [
         ("ttl", (ttl_ms > 0).then(|| format_ms(ttl_ms))),
-        ("cut-off-after", (cut_off_after != CutOffAfter::DEFAULT).then(|| format_ms(cut_off_after.as_ms().into()))),
+        ("cut-off-after", options.has_cut_off_after().then(|| format_ms(options.as_ms().into()))),
     ];
     let fields = counts.into_iter().chain(named).chain(durations);
     fields.filter_map(|(field, word)| Some([field.to_owned(), word?])).flatten().collect()
@@ -116,7 +120,10 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
     let (config, view) = (&context.node.config, context.node.view.get());
     let copies = view.wanted.min(view.target_copies());
     let limits = PolicyLimits { copies, durability: config.durability, is_cache: config.is_cache() };
+    let is_finalized = view.finalized_version >= Feature::Compression.since_version();
     match parse::change(&args[2..], limits) {
+        Ok(SettingChange::KeyspaceWithCutOff(.., options)) if options.compresses() && !is_finalized => context
+            .refuse("ERR older versions cannot read compressed values: first run `annulus admin upgrade finalize`"),
         Ok(SettingChange::KeyspaceWithCutOff(name, policy, after)) if args[2].eq_ignore_ascii_case(b"check") => {
             write_checked(context, name, policy, after);
             Answer::Done
@@ -127,7 +134,7 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
 }
 
 /// The reply to CHECK: the fields that a keyspace has, if it exists, and those that SET would give it.
-fn write_checked(context: &mut SessionCommand<'_>, name: KeyspaceName, mut policy: Policy, after: CutOffAfter) {
+fn write_checked(context: &mut SessionCommand<'_>, name: KeyspaceName, mut policy: Policy, after: KeyspaceOptions) {
     if context.node.config.is_cache() {
         policy.conflicts = Conflicts::Lww;
     }
@@ -172,7 +179,7 @@ pub(super) fn write_changed(
         warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
     };
     let fields = after.add_policy(name_fields(protocol, &name)).field("warnings", list);
-    after.add_cut_off_after(fields).write(out);
+    after.add_options(fields).write(out);
 }
 
 /// KEYSPACES.
@@ -263,6 +270,8 @@ mod tests {
         let others = [
             "",
             "preset cart cut-off-after 125ms",
+            "compression zstd",
+            "cut-off-after 500ms compression zstd",
             "r 1 w 3 pr 0 pw majority dw all ttl 90min",
             "durability interval index hash ttl 1500ms when-cut-off refuse",
         ];

@@ -23,8 +23,10 @@ use smallvec::SmallVec;
 
 use crate::bugs;
 use crate::commands::Args;
+use crate::commands::call::Stop;
 use crate::commands::consistency::{Bounds, Consistency};
 use crate::commands::data::live_siblings;
+use crate::commands::draft::string_of;
 use crate::commands::expiry;
 use crate::commands::table::Command;
 use options::Options;
@@ -105,12 +107,21 @@ pub fn parse<'v>(command: Command, args: Args<'v>, circumstances: Circumstances)
 /// Writes DYN.GET's reply: the context, and the values of all live siblings, newest first. `object` is already
 /// validated, and is empty if no replica has the key.
 pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
-    let strings =
-        live_siblings(object, now_ms).filter_map(|sibling| crate::commands::draft::string_of(sibling.value?).ok());
-    let values: SmallVec<[&[u8]; 4]> = strings.collect();
-    writer::array_header(out, 1 + values.len());
+    let strings = live_siblings(object, now_ms).filter_map(|sibling| sibling.value);
+    let strings: SmallVec<[&[u8]; 4]> = strings.filter(|stored| annulus_object::value::is_string(stored)).collect();
+    let reply_start = out.len();
+    writer::array_header(out, 1 + strings.len());
     write_token(out, &token_of_read(object, now_ms), hash);
-    values.iter().for_each(|value| writer::bulk(out, value));
+    for stored in strings {
+        match string_of(stored, &mut Vec::new()) {
+            Ok(string) => writer::bulk(out, string),
+            Err(Stop::Error(text)) => {
+                out.truncate(reply_start);
+                return writer::error(out, &text);
+            }
+            Err(_) => unreachable!("a string needs no further record"),
+        }
+    }
 }
 
 /// Writes the reply of DYN.PUT or DYN.DEL: the context for the client's next write. `written` is the write's dot,

@@ -351,8 +351,9 @@ impl OneKey<'_, '_> {
                 self.call.reply.out.truncate(start);
                 return Err("ERR the reply of MGET in a script exceeds 64 MiB");
             }
-            match self.call.key.string() {
+            match self.call.key.string_if_any() {
                 Ok(Some(string)) => writer::bulk(self.call.reply.out, string),
+                Err(Stop::Error(text)) => writer::error(self.call.reply.out, &text),
                 _ => writer::null(self.call.reply.out, self.call.reply.protocol),
             }
         }

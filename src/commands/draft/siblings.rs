@@ -2,9 +2,9 @@
 
 use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::without_receipts;
+use annulus_object::value::{self, without_receipts};
 
-use super::{Draft, Source, string_of};
+use super::{Draft, Source};
 use crate::commands::call::Stop;
 use crate::commands::data::{has_expired, has_same_bytes, is_same_value};
 
@@ -23,7 +23,7 @@ pub(crate) fn rivals_among<'a>(
     shown: Option<SiblingRef<'a>>,
     now_ms: u64,
 ) -> SiblingValues {
-    let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
+    let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(value::is_string);
     let Some(shown) = shown.filter(is_string) else { return SiblingValues::default() };
     let mut rivals: Vec<_> = siblings
         .filter(|it| it.dot != shown.dot && !is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it))

@@ -10,10 +10,10 @@ use crate::commands::paged::Editor;
 /// As [`super::collection_of`], for a stream.
 #[inline]
 pub(super) fn packed_stream_of(stored: Option<&[u8]>) -> Result<Collection<'_>, Stop> {
-    match stored.map(TypedValue::of) {
-        None => Ok(stream::absent()),
-        Some(TypedValue::Collection(collection)) if collection.is_stream() => Ok(collection),
-        Some(other) => Err(wrong_type(other)),
+    let Some(stored) = stored else { return Ok(stream::absent()) };
+    match TypedValue::of(stored) {
+        TypedValue::Collection(collection) if collection.is_stream() => Ok(collection),
+        _ => Err(wrong_type(stored)),
     }
 }
 

@@ -11,7 +11,7 @@ use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 use super::{ReadObject, hides_copies_of};
 use crate::bugs;
 use crate::commands::data::is_same_value;
-use crate::commands::draft::{rivals_among, string_of};
+use crate::commands::draft::rivals_among;
 
 const SPARED_BYTES_MAX: usize = 15 << 20;
 /// A tombstone that discards no write under last-writer-wins.
@@ -45,7 +45,7 @@ impl<'a> ReadObject<'a> {
     /// The same for a round that replaces an intent. If a DYN.PUT hides the value of the last Paxos write, only this
     /// write can keep that value until a client merges them (rule S22).
     pub(crate) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
-        let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
+        let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(annulus_object::value::is_string);
         // A SET, in contrast, replaces the image.
         let is_beside_put = || self.has_plain_versioned_value() || mutated(Mutation::ImageOutlivesSet);
         match self.hidden_paxos_value().filter(is_string) {

@@ -60,7 +60,7 @@ fn borrow<'k>(keys: &'k mut [LayeredKey], own: usize, inputs: &Inputs<'k>) -> (&
     let mut others = Vec::with_capacity(inputs.len());
     for &(index, name) in inputs {
         let position = index - usize::from(index > own);
-        others.push(OtherKey { name, source: rest.nth(position - next).expect("the table has the key"), omitted: 0 });
+        others.push(OtherKey::new(name, rest.nth(position - next).expect("the table has the key"), 0));
         next = position + 1;
     }
     others.sort_unstable_by_key(|other| other.name);
@@ -245,7 +245,7 @@ impl MultiCall<'_, '_> {
             }
             (_, Some(Command::MGet)) => {
                 self.reply.array(positions.len())?;
-                let get = |call: &mut Call<'_>| call.reply.bulk_or_null(call.key.string().unwrap_or_default());
+                let get = |call: &mut Call<'_>| call.reply.bulk_or_null(call.key.string_if_any()?);
                 positions.iter().try_for_each(|at| self.on_key(args[*at], get))
             }
             (_, Some(Command::MSet)) => self.set_all(&positions).and_then(|()| self.reply.ok()),

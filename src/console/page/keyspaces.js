@@ -60,6 +60,7 @@ function policyTable({ policies }) {
     text("Durability", (row) => row.durability),
     text("TTL", (row) => row.ttl),
     text("Index", (row) => row.index),
+    text("Compression", (row) => row.compression),
   ]);
 }
 

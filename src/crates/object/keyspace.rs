@@ -161,32 +161,59 @@ impl Policy {
     }
 }
 
-/// A keyspace's `cut-off-after`: the silence of a peer after which `when-cut-off serve` goes on without it.
+/// The fields of a keyspace beside its [`Policy`], which is released and cannot grow. A new field belongs here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CutOffAfter(u16);
+pub struct KeyspaceOptions {
+    /// `cut-off-after`: the silence of a peer after which `when-cut-off serve` goes on without it.
+    cut_off_ms: u16,
+    compresses: bool,
+}
 
-impl CutOffAfter {
-    /// The shortest: a peer is not suspected earlier.
-    pub const MIN: Self = Self(125);
-    /// The default, and the longest: a link that is silent for so long ends, and its peer is down.
-    pub const DEFAULT: Self = Self(1000);
+/// The name of [`KeyspaceOptions`] where only `cut-off-after` matters.
+pub use KeyspaceOptions as CutOffAfter;
 
-    /// `None` outside these bounds.
+impl KeyspaceOptions {
+    /// The shortest `cut-off-after`: a peer is not suspected earlier.
+    pub const MIN: Self = Self { cut_off_ms: 125, ..Self::DEFAULT };
+    /// The default. It has the longest `cut-off-after`: a link that is silent for so long ends, and its peer is down.
+    pub const DEFAULT: Self = Self { cut_off_ms: 1000, compresses: false };
+
+    /// The default with another `cut-off-after`; `None` outside these bounds.
     #[must_use]
     pub fn from_ms(ms: u64) -> Option<Self> {
-        u16::try_from(ms).ok().map(Self).filter(|after| (Self::MIN..=Self::DEFAULT).contains(after))
+        let cut_off_ms =
+            u16::try_from(ms).ok().filter(|ms| (Self::MIN.as_ms()..=Self::DEFAULT.as_ms()).contains(ms))?;
+        Some(Self { cut_off_ms, ..Self::DEFAULT })
     }
 
-    /// In milliseconds.
+    /// `cut-off-after` in milliseconds.
     #[must_use]
     pub const fn as_ms(self) -> u16 {
-        self.0
+        self.cut_off_ms
     }
 
-    /// In microseconds.
+    /// `cut-off-after` in microseconds.
     #[must_use]
     pub const fn as_us(self) -> u64 {
-        self.0 as u64 * 1000
+        self.cut_off_ms as u64 * 1000
+    }
+
+    /// Whether `cut-off-after` is not the default.
+    #[must_use]
+    pub const fn has_cut_off_after(self) -> bool {
+        self.cut_off_ms != Self::DEFAULT.cut_off_ms
+    }
+
+    /// Whether new strings and pages are [compressed](crate::value::compression).
+    #[must_use]
+    pub const fn compresses(self) -> bool {
+        self.compresses
+    }
+
+    /// These options with or without compression.
+    #[must_use]
+    pub const fn with_compression(self, compresses: bool) -> Self {
+        Self { compresses, ..self }
     }
 }
 
@@ -214,7 +241,7 @@ pub struct Keyspaces {
     /// Ascending by name.
     list: Vec<Keyspace>,
     /// One for each keyspace of the list.
-    cut_offs: Vec<CutOffAfter>,
+    options: Vec<KeyspaceOptions>,
     /// The trie. Its first nodes are the roots, by database. Empty without keyspaces.
     nodes: Vec<TrieNode>,
     /// The policy of all other keys.
@@ -223,7 +250,7 @@ pub struct Keyspaces {
 
 /// The table without keyspaces.
 pub static NO_KEYSPACES: Keyspaces =
-    Keyspaces { list: Vec::new(), cut_offs: Vec::new(), nodes: Vec::new(), rest: Policy::DEFAULT };
+    Keyspaces { list: Vec::new(), options: Vec::new(), nodes: Vec::new(), rest: Policy::DEFAULT };
 
 impl Default for Keyspaces {
     fn default() -> Self {
@@ -258,26 +285,26 @@ impl Keyspaces {
             }
             nodes[at].keyspace = Some(number);
         }
-        Self { cut_offs: vec![CutOffAfter::DEFAULT; list.len()], list, nodes, rest: Policy::DEFAULT }
+        Self { options: vec![KeyspaceOptions::DEFAULT; list.len()], list, nodes, rest: Policy::DEFAULT }
     }
 
-    /// This table with another `cut-off-after` for one of its keyspaces (asserted).
+    /// This table with other options for one of its keyspaces (asserted).
     #[must_use]
-    pub fn with_cut_off_after(mut self, name: KeyspaceName, after: CutOffAfter) -> Self {
+    pub fn with_cut_off_after(mut self, name: KeyspaceName, after: KeyspaceOptions) -> Self {
         let index = self.list.binary_search_by_key(&name, |keyspace| keyspace.name).expect("the keyspace exists");
-        self.cut_offs[index] = after;
+        self.options[index] = after;
         self
     }
 
-    /// The `cut-off-after` for a result of [`Keyspaces::find`].
+    /// The options, among them `cut-off-after`, for a result of [`Keyspaces::find`].
     #[must_use]
-    pub fn cut_off_after(&self, index: Option<usize>) -> CutOffAfter {
-        index.map_or(CutOffAfter::DEFAULT, |index| self.cut_offs[index])
+    pub fn cut_off_after(&self, index: Option<usize>) -> KeyspaceOptions {
+        index.map_or(KeyspaceOptions::DEFAULT, |index| self.options[index])
     }
 
-    /// The keyspaces, each with its `cut-off-after`.
-    pub fn entries(&self) -> impl Iterator<Item = (&Keyspace, CutOffAfter)> {
-        self.list.iter().zip(self.cut_offs.iter().copied())
+    /// The keyspaces, each with its options.
+    pub fn entries(&self) -> impl Iterator<Item = (&Keyspace, KeyspaceOptions)> {
+        self.list.iter().zip(self.options.iter().copied())
     }
 
     /// This table with last-writer-wins for every key, as a cache needs it.

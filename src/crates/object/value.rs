@@ -9,10 +9,11 @@
 //! types 7, 8    an intent and a commit record: see `transaction`
 //! type 9        a chunk of a redo record: see `redo`
 //! type 10       a stream, with the body of a list: see `stream`
+//! type 11       a compressed string: see `compression`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree, 8 long redo log
 //! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative;
-//!               32 a hash with field expiries: see `field_expiry`; 64 a string with receipts
+//!               32 a hash with field expiries: see `field_expiry`; 64 a string with receipts; 128 a compressed page
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -23,6 +24,7 @@
 use annulus_base::bytes::Reader;
 
 mod collection;
+pub mod compression;
 pub mod decimal;
 mod edit;
 mod elements;
@@ -54,12 +56,14 @@ const STABLE: u8 = 8;
 const CUMULATIVE: u8 = 16;
 const FIELD_EXPIRIES: u8 = 32;
 const STRING_RECEIPTS: u8 = 64;
+const COMPRESSED_PAGE: u8 = 128;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
 const INTENT_TYPE: u8 = 7;
 const COMMIT_RECORD_TYPE: u8 = 8;
 const REDO_TYPE: u8 = 9;
 const STREAM_TYPE: u8 = 10;
+const COMPRESSED_STRING_TYPE: u8 = 11;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +115,7 @@ pub enum TypedValue<'a> {
     Collection(Collection<'a>),
     /// The root of a large collection: see [`tree`].
     Paged(CollectionType),
-    /// A newer version has written it, or it is a page or an anchor.
+    /// A newer version has written it, or it is a page, an anchor or a [compressed](compression) string.
     Unknown,
 }
 
@@ -176,7 +180,22 @@ pub fn is_stream(stored: &[u8]) -> bool {
 /// The name that TYPE replies with.
 #[must_use]
 pub fn type_name(stored: &[u8]) -> &'static str {
-    if is_stream(stored) { "stream" } else { TypedValue::of(stored).type_name() }
+    if is_stream(stored) {
+        "stream"
+    } else if is_string(stored) {
+        "string"
+    } else {
+        TypedValue::of(stored).type_name()
+    }
+}
+
+/// Whether a stored value is a string, plain or compressed.
+#[inline]
+#[must_use]
+pub fn is_string(stored: &[u8]) -> bool {
+    !is_typed(stored)
+        || stored.get(TYPE_AT) == Some(&0) && matches!(TypedValue::of_typed(stored), TypedValue::String(_))
+        || compression::is_compressed_string(stored)
 }
 
 /// The stored form of a string, if that is not the string itself.

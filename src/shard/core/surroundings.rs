@@ -67,6 +67,7 @@ impl Surroundings {
     /// Tells handlers what the members support. The next tick brings the cluster time.
     pub(in crate::shard) fn configure(&self, collections: &mut CollectionState) {
         let lacks = |feature| !self.is_standalone() && !self.view.routes.supports(feature);
+        collections.compression.configure(&self.keyspaces, self.view.routes.supports(Feature::Compression));
         collections.refuses_streams = lacks(Feature::Streams);
         collections.field_expiry = ExpiryContext {
             has_old_member: lacks(Feature::FieldExpiry),

@@ -109,6 +109,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
             Change::Set { value, expires_at_ms } => {
                 if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
                     && bytes.spilled()
+                    && !value::compression::is_compressed_string(bytes)
                     && !self.is_admitted
                 {
                     // A short request may produce a large value.

@@ -227,6 +227,7 @@ impl<D: Disk> Execution<D> {
                 if mode != Mode::Round
                     && request.command() == Command::Get
                     && !is_remote
+                    && !core.collections.compression.may_expand(request.the_key().bytes)
                     && !reports_miss()
                     && !is_tracked() =>
             {

@@ -37,6 +37,9 @@ use crate::config::EventClasses;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
+/// The short path of GET reserves memory for the record. A reply that is longer by this much shows a compressed string.
+const UNRESERVED_EXPANSION_BYTES: usize = 1024;
+
 #[inline(always)]
 fn blind_put<'a>(
     core: &Core,
@@ -182,13 +185,14 @@ impl<D: Disk> Execution<D> {
         let has_default_expiry = write.value.is_some() && write.expires_at_ms == 0;
         let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
-        let escaped = write.value.and_then(value::escaped);
+        let compression = &mut core.collections.compression;
+        let stored = write.value.and_then(|string| value::escaped(string).or_else(|| compression.string(key, string)));
         // Under last-writer-wins no client merges siblings.
         let is_versioned = (write.value.is_some() || seen.is_some() && !mutated(Mutation::PartialDeleteDropsImage))
             && !request.policy.is_lww()
             && core.cluster.view.routes.supports(Feature::VersionedActors);
         let value_dot = is_versioned.then_some(Write::VERSIONED);
-        let write = &Write { value: escaped.as_deref().or(write.value), value_dot, ..*write };
+        let write = &Write { value: stored.as_deref().or(write.value), value_dot, ..*write };
         let token =
             self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::VersionedWrite(events));
         let put = match seen {
@@ -220,8 +224,12 @@ impl<D: Disk> Execution<D> {
                 if with_context {
                     dynamo::write_read_attribute(out, bytes, hash, core.now.unix_ms);
                 }
+                let reply_start = out.len();
                 let reply = ReplyWriter { out, protocol };
                 call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
+                if out.len() - reply_start > bytes.len() + UNRESERVED_EXPANSION_BYTES {
+                    core.collections.compression.has_met_leftover = true;
+                }
             }
             Reader::Command(command, number) => {
                 if command.carries_context() {

@@ -23,7 +23,7 @@ use annulus_object::value::{self, Receipt, Receipts};
 
 use super::doubt::{CONCLUSIVE_US, Sent};
 use super::write_set::{WriteSet, copy_for_receipt};
-use crate::commands::draft::{Change, NewValue, string_of};
+use crate::commands::draft::{Change, NewValue};
 use crate::commands::read_object::{KEPT_MS, ReadObject, kept_until_ms};
 use crate::shard::core::{Core, Surroundings};
 
@@ -98,7 +98,7 @@ pub(super) fn add_receipt<D: Disk>(
     match write_set.change {
         Change::None => return Sent::NoChange,
         // The copy of a collection keeps the receipts of the earlier writes.
-        Change::Expiry(_) if stored.is_none_or(|stored| string_of(stored).is_err()) => return Sent::Other,
+        Change::Expiry(_) if stored.is_none_or(|stored| !value::is_string(stored)) => return Sent::Other,
         _ => {}
     }
     let base = history_clock(engine, &core.cluster, partition, object);
@@ -128,7 +128,7 @@ fn add_string_receipt(
         return None;
     }
     let write = object.write_of(&write_set.change, write_set.value_dot)?;
-    let string = write.value.filter(|stored| stored.len() <= STRING_BYTES_MAX && string_of(stored).is_ok())?;
+    let string = write.value.filter(|stored| stored.len() <= STRING_BYTES_MAX && value::is_string(stored))?;
     let receipt = new_receipt(core, base);
     receipts.add(receipt);
     let value = NewValue::Derived(receipts.with_string(value::without_receipts(string)).into());

@@ -152,7 +152,7 @@ impl Source for PagedSet {
 fn a_handler_loads_the_pages_of_each_key_from_that_key() {
     let (mut node, mut out) = (Cluster::new(1, 0), Vec::new());
     let (a, b) = (&mut PagedSet::of(0..1000), &mut PagedSet::of(980..1050));
-    let others = &mut [OtherKey { name: b"a", source: a, omitted: 0 }, OtherKey { name: b"b", source: b, omitted: 0 }];
+    let others = &mut [OtherKey::new(b"a", a, 0), OtherKey::new(b"b", b, 0)];
     let args: [&[u8]; 4] = [b"sinterstore", b"new", b"a", b"b"];
     let scope = node.cores[0].shard.core.scope(Some(b"new"));
     let reply = ReplyWriter { out: &mut out, protocol: Protocol::Resp2 };

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a string is shown as its client wrote it, and a value that does not parse is shown as it is stored.
 
+use std::borrow::Cow;
 use std::io::{self, Write};
 
 use annulus_engine::RecordRef;
@@ -9,7 +10,7 @@ use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::or_map::Changes;
 use annulus_object::value::stream::Record;
 use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page, describe_segment};
-use annulus_object::value::{self, Collection, CollectionType, Element, Elements, TypedValue};
+use annulus_object::value::{self, Collection, CollectionType, Element, Elements, TypedValue, compression};
 use serde_json::{Value, json};
 
 use crate::element::TypedElement;
@@ -21,6 +22,8 @@ use crate::{text, trees};
 /// The contents of a stored value.
 enum Contents<'a> {
     String(&'a [u8]),
+    /// The bytes of a compressed string.
+    Decompressed(Vec<u8>),
     Collection(Collection<'a>),
     Deferred(Changes<'a>),
     Root(Box<Tree>),
@@ -43,6 +46,9 @@ impl<'a> Contents<'a> {
             TypedValue::Collection(collection) if is_well_formed(collection) => Self::Collection(collection),
             TypedValue::Collection(_) => Self::Unreadable,
             TypedValue::Paged(_) => trees::open(stored).map_or(Self::Unreadable, |tree| Self::Root(Box::new(tree))),
+            TypedValue::Unknown if value::is_string(stored) => {
+                compression::decompress_string(stored).map_or(Self::Unreadable, Self::Decompressed)
+            }
             TypedValue::Unknown if value::is_transactional(stored) => {
                 Transactional::of(stored).map_or(Self::Unreadable, Self::Transactional)
             }
@@ -92,12 +98,16 @@ pub(crate) fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findin
 }
 
 /// The client's string if the value is one, else the stored bytes. Fails if those only refer to the value.
-pub(crate) fn raw(stored: &[u8]) -> Result<&[u8], Failure> {
+pub(crate) fn raw(stored: &[u8]) -> Result<Cow<'_, [u8]>, Failure> {
     let what = match TypedValue::of(stored) {
-        TypedValue::String(string) => return Ok(string),
+        TypedValue::String(string) => return Ok(string.into()),
+        TypedValue::Unknown if value::is_string(stored) => match compression::decompress_string(stored) {
+            Ok(string) => return Ok(string.into()),
+            Err(_) => "a compressed string that is damaged",
+        },
         TypedValue::Paged(_) => "a large collection, whose elements are in other records",
         TypedValue::Unknown if value::is_transactional(stored) => "an unfinished transaction",
-        TypedValue::Collection(_) | TypedValue::Unknown => return Ok(stored),
+        TypedValue::Collection(_) | TypedValue::Unknown => return Ok(stored.into()),
     };
     Err(Failure::Usage(format!("the key has {what}: leave --raw out, or use --json")))
 }
@@ -110,6 +120,10 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
     }
     match Contents::of(stored) {
         Contents::String(string) => writeln!(out, "  value {}", text::excerpt(string, bytes_max)),
+        Contents::Decompressed(string) => {
+            writeln!(out, "  value {}", text::excerpt(&string, bytes_max))?;
+            writeln!(out, "  compressed with zstd from {} to {} bytes", string.len(), stored.len())
+        }
         Contents::Transactional(value) => value.write(bytes_max, out),
         Contents::Unreadable => writeln!(out, "  typed value that does not parse {}", text::excerpt(stored, bytes_max)),
         Contents::Deferred(changes) => {
@@ -160,8 +174,14 @@ fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Wr
 /// Adds a value to the JSON object of its version. Objects are printed in the order of their field names, so the field
 /// `value_typed` comes last.
 pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
+    let decompressed;
     let (string, typed) = match Contents::of(stored) {
         Contents::String(string) => (Some(string), None),
+        Contents::Decompressed(string) => {
+            version["value_compressed_bytes"] = stored.len().into();
+            decompressed = string;
+            (Some(&decompressed[..]), None)
+        }
         Contents::Transactional(value) => (None, Some(value.to_json())),
         Contents::Unreadable => (Some(stored), Some(json!({ "type": "unknown" }))),
         Contents::Deferred(changes) => {

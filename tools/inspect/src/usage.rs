@@ -27,22 +27,31 @@ pub(crate) struct KeySize {
     pub type_name: &'static str,
     /// `None` for a string.
     pub elements: Option<usize>,
+    /// The bytes that compression would save.
+    pub compressible: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sum {
     pub count: u64,
     pub bytes: u64,
+    /// The bytes that compression would save.
+    pub compressible: u64,
 }
 
 impl Sum {
     pub(crate) fn one(bytes: u64) -> Self {
-        Self { count: 1, bytes }
+        Self { count: 1, bytes, compressible: 0 }
     }
 
     pub(crate) fn add(&mut self, other: Self) {
         self.count += other.count;
         self.bytes += other.bytes;
+        self.compressible += other.compressible;
+    }
+
+    fn compressed_bytes(self) -> u64 {
+        self.bytes.saturating_sub(self.compressible)
     }
 }
 
@@ -69,7 +78,7 @@ impl Usage {
     }
 
     pub(crate) fn add_key(&mut self, key: KeySize) {
-        let sum = Sum::one(key.bytes);
+        let sum = Sum { compressible: key.compressible, ..Sum::one(key.bytes) };
         self.keys.add(sum);
         self.types.entry(key.type_name).or_default().add(sum);
         self.prefixes.entry(self.prefix_of(&key.name)).or_default().add(sum);
@@ -100,6 +109,9 @@ impl Usage {
         write_sums(["type", "keys", "size"], descending(&self.types), out)?;
         let prefixes = descending(&self.prefixes).into_iter().take(self.top);
         write_sums(["prefix", "keys", "size"], prefixes.map(|(name, sum)| (text::key(name, usize::MAX), sum)), out)?;
+        if self.keys.compressible > 0 {
+            self.write_compression(out)?;
+        }
         if self.prefix_error > 0 {
             let error = text::bytes(self.prefix_error);
             writeln!(out, "more than {PREFIXES_MAX} prefixes: each may have up to {error} more, and more keys")?;
@@ -117,6 +129,20 @@ impl Usage {
         write_sums(["other records", "count", "size"], descending(&self.other), out)
     }
 
+    /// Lists the prefixes that would gain most from `compression zstd`.
+    fn write_compression(&self, out: &mut dyn Write) -> io::Result<()> {
+        let mut prefixes: Vec<_> = self.prefixes.iter().filter(|(_, sum)| sum.compressible > 0).collect();
+        prefixes.sort_by_key(|(_, sum)| Reverse(sum.compressible));
+        let mut table = Table::new(&["with compression", "size now", "size then", "saved"]);
+        for (name, sum) in prefixes.into_iter().take(self.top) {
+            let saved = format!("{} %", 100 * sum.compressible / sum.bytes.max(1));
+            let name = text::key(name, usize::MAX).into();
+            table.row([name, text::bytes(sum.bytes), text::bytes(sum.compressed_bytes()), saved]);
+        }
+        writeln!(out)?;
+        table.write(out)
+    }
+
     pub(crate) fn into_json(self) -> Value {
         let by_name = |sums: &BTreeMap<&str, Sum>| -> Value {
             sums.iter()
@@ -126,7 +152,13 @@ impl Usage {
         let prefixes = descending(&self.prefixes).into_iter().take(self.top).map(|(name, sum)| {
             let (database, prefix) = Database::split(name);
             let prefix = text::escape(prefix);
-            json!({ "database": database.number(), "prefix": prefix, "count": sum.count, "bytes": sum.bytes })
+            json!({
+                "database": database.number(),
+                "prefix": prefix,
+                "count": sum.count,
+                "bytes": sum.bytes,
+                "bytes_with_compression": sum.compressed_bytes(),
+            })
         });
         let largest = self.largest.into_sorted_vec().into_iter().map(|Reverse(size)| {
             let (database, key) = Database::split(&size.name);
@@ -141,6 +173,7 @@ impl Usage {
         json!({
             "keys": self.keys.count,
             "bytes": self.keys.bytes,
+            "bytes_with_compression": self.keys.compressed_bytes(),
             "types": by_name(&self.types),
             "prefixes": prefixes.collect::<Value>(),
             "prefix_error_bytes": self.prefix_error,
@@ -177,7 +210,13 @@ mod tests {
     fn too_many_prefixes_keep_the_bounds_of_memory_and_error() {
         let mut usage = Usage { top: 3, depth: 1, delimiter: b':', ..Usage::default() };
         let mut add = |name: String, bytes| {
-            usage.add_key(KeySize { bytes, name: name.into_bytes(), type_name: "string", elements: None });
+            usage.add_key(KeySize {
+                bytes,
+                name: name.into_bytes(),
+                type_name: "string",
+                elements: None,
+                compressible: 0,
+            });
             assert!(usage.prefixes.len() <= PREFIXES_MAX && usage.largest.len() <= 3);
         };
         add("early:1".into(), 500);

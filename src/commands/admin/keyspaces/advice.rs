@@ -76,9 +76,9 @@ pub(super) fn weakened(old: &EffectivePolicy, new: &EffectivePolicy) -> Vec<Stri
 }
 
 fn of_cut_off(old: &EffectivePolicy, new: &EffectivePolicy) -> Option<String> {
-    let before = if old.serves_cut_off { old.cut_off_after } else { CutOffAfter::DEFAULT };
-    let after_ms = new.cut_off_after.as_ms();
-    (new.cut_off_after < before).then(|| match new.serves_cut_off {
+    let before = if old.serves_cut_off { old.options } else { CutOffAfter::DEFAULT };
+    let after_ms = new.options.as_ms();
+    (after_ms < before.as_ms()).then(|| match new.serves_cut_off {
         true => {
             format!("if other nodes pause for {after_ms} ms, a read can be stale and a write can be on one node only")
         }

@@ -14,7 +14,8 @@ use crate::config::{Durability, duration_of_text};
 
 /// The longest default time to live: a hundred years.
 const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-const FIELDS: &str = "db, preset, r, w, pr, pw, dw, when-cut-off, cut-off-after, conflicts, durability, ttl and index";
+const FIELDS: &str =
+    "db, preset, r, w, pr, pw, dw, when-cut-off, cut-off-after, conflicts, durability, ttl, index and compression";
 
 const fn quorums(r: Replicas, w: Replicas) -> Policy {
     Policy { r: Some(r), w: Some(w), ..Policy::DEFAULT }
@@ -36,6 +37,7 @@ pub(super) const CONFLICTS: [(&str, Conflicts); 3] =
 pub(super) const INDEXES: [(&str, Index); 3] =
     [("auto", Index::Auto), ("hash", Index::Hash), ("ordered", Index::Ordered)];
 pub(super) const WHEN_CUT_OFF: [(&str, bool); 2] = [("refuse", false), ("serve", true)];
+pub(super) const COMPRESSION: [(&str, bool); 2] = [("none", false), ("zstd", true)];
 
 /// The facts of a cluster that limit a policy.
 #[derive(Debug, Clone, Copy)]
@@ -70,11 +72,12 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     let mut take = |wanted: &str| fields.extract_if(.., |(name, _)| name == wanted).next().map(|(_, value)| value);
     let (database, preset) = (take("db").map_or(Ok(Database::ZERO), database)?, take("preset"));
     let after = take("cut-off-after").map(cut_off_after).transpose()?;
+    let compresses = take("compression").map(|word| choice("compression", word, &COMPRESSION)).transpose()?;
     let name = KeyspaceName::new(database, words[1]).ok_or_else(|| {
         format!("ERR the prefix has {} bytes; a prefix has at most {PREFIX_BYTES_MAX}", words[1].len())
     })?;
     if !is_set {
-        let is_bare = fields.is_empty() && preset.is_none() && after.is_none();
+        let is_bare = fields.is_empty() && preset.is_none() && after.is_none() && compresses.is_none();
         return is_bare.then_some(SettingChange::Keyspace(name, None)).ok_or("ERR DROP takes a prefix and db".into());
     }
     let mut policy = preset.map_or(Ok(Policy::DEFAULT), |preset| choice("preset", preset, &PRESETS))?;
@@ -93,7 +96,8 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     {
         return Err("ERR dw must be 0: only with `sync` durability does a write wait for stable storage".to_owned());
     }
-    Ok(SettingChange::KeyspaceWithCutOff(name, policy, after.unwrap_or(CutOffAfter::DEFAULT)))
+    let options = after.unwrap_or(CutOffAfter::DEFAULT).with_compression(compresses == Some(true));
+    Ok(SettingChange::KeyspaceWithCutOff(name, policy, options))
 }
 
 fn set_field(policy: &mut Policy, name: &str, value: &[u8], limits: PolicyLimits) -> Result<(), String> {

@@ -8,6 +8,7 @@ use annulus_object::{Actor, Clock, Database, ObjectView, SiblingRef};
 use serde::{Deserialize, Serialize};
 
 use super::{Report, SHOWN_BYTES_MAX, Survey, printable};
+use crate::commands::draft::string_of;
 use crate::commands::fields::Fields;
 use crate::node::slot;
 
@@ -53,7 +54,7 @@ impl Sibling {
             None => ("tombstone", None),
             Some(stored) if value::is_intent(stored) => ("intent", None),
             Some(stored) if value::is_deferred(stored) => ("deferred write", None),
-            Some(stored) => (value::type_name(stored), value_text(TypedValue::of(stored))),
+            Some(stored) => (value::type_name(stored), value_text(stored)),
         };
         Self {
             dot: dot_text(sibling.dot.actor, sibling.dot.clock),
@@ -80,11 +81,9 @@ fn dot_text(actor: Actor, clock: Clock) -> String {
 }
 
 /// The start of a string, or the first elements of a small collection.
-fn value_text(value: TypedValue<'_>) -> Option<String> {
-    let collection = match value {
-        TypedValue::String(bytes) => return Some(printable(bytes)),
-        TypedValue::Collection(collection) => collection,
-        TypedValue::Paged(_) | TypedValue::Unknown => return None,
+fn value_text(stored: &[u8]) -> Option<String> {
+    let TypedValue::Collection(collection) = TypedValue::of(stored) else {
+        return string_of(stored, &mut Vec::new()).ok().map(printable);
     };
     let mut text = String::new();
     for (index, element) in collection.iter().enumerate() {

@@ -119,7 +119,7 @@ fn read_excerpt(call: &mut Call<'_>) -> Result<(), Stop> {
         out.extend((omitted as u64).to_le_bytes());
         out.extend_from_slice(stored);
     };
-    let content = call.key.read()?;
+    let content = call.key.read_plain()?;
     match (Selection::of(call.args), content) {
         (Selection::Range(args), _) => write(0, &select_range(args, Input::own(content))?),
         (_, None) => {}
@@ -181,7 +181,12 @@ pub(in crate::commands) fn run_with(
 ) -> Result<(), Stop> {
     let pairs = with_excerpts[2..].as_chunks().0;
     let mut excerpts: Vec<_> = pairs.iter().map(|[name, encoded]| (*name, Excerpt::of(encoded))).collect();
-    let mut others: Vec<_> =
-        excerpts.iter_mut().map(|(name, source)| OtherKey { name, omitted: source.omitted, source }).collect();
+    let mut others: Vec<_> = excerpts
+        .iter_mut()
+        .map(|(name, source)| {
+            let omitted = source.omitted;
+            OtherKey::new(name, source, omitted)
+        })
+        .collect();
     Ok(call.run_nested_with(row, args, &mut others)?)
 }

@@ -8,7 +8,7 @@ use annulus_object::value::{CollectionType, Element, ElementRange, Elements};
 
 use crate::commands::Args;
 use crate::commands::call::{Stop, WRONG_TYPE};
-use crate::commands::draft::{Content, Draft, Source, elements_of, string_of};
+use crate::commands::draft::{Content, Draft, Source, elements_of, plain_content, plain_string_of};
 use crate::limits;
 
 /// The most elements that a command reads again, because it names their keys more than once.
@@ -21,11 +21,17 @@ pub(crate) struct OtherKey<'a> {
     pub(crate) source: &'a mut dyn Source,
     /// The number of elements that the source leaves out, because they cannot change the command's result.
     pub(crate) omitted: usize,
+    /// Its string, if that is compressed and the command has read it.
+    decompressed: Vec<u8>,
 }
 
-impl OtherKey<'_> {
+impl<'a> OtherKey<'a> {
+    pub(crate) fn new(name: &'a [u8], source: &'a mut dyn Source, omitted: usize) -> Self {
+        Self { name, source, omitted, decompressed: Vec::new() }
+    }
+
     pub(crate) fn reborrow(&mut self) -> OtherKey<'_> {
-        OtherKey { name: self.name, source: &mut *self.source, omitted: self.omitted }
+        OtherKey::new(self.name, &mut *self.source, self.omitted)
     }
 }
 
@@ -48,11 +54,11 @@ pub(crate) fn read<'v>(
 ) -> Result<Vec<Input<'v>>, Stop> {
     debug_assert!(others.is_sorted_by_key(|key| key.name));
     let indexes: Vec<_> = names.iter().map(|name| others.binary_search_by(|key| key.name.cmp(name)).ok()).collect();
-    let own = Input::own(if indexes.contains(&None) { own.read()? } else { None });
+    let own = Input::own(if indexes.contains(&None) { own.read_plain()? } else { None });
     let mut inputs = Vec::with_capacity(others.len() + 1);
     for (index, key) in others.iter_mut().enumerate() {
         inputs.push(Input {
-            content: key.source.content()?,
+            content: plain_content(key.source.content()?, &mut key.decompressed)?,
             other: Some(index),
             omitted: key.omitted,
             is_repeated: false,
@@ -102,7 +108,7 @@ impl<'v> Input<'v> {
     pub(crate) fn string(self) -> Result<Option<&'v [u8]>, Stop> {
         match self.content {
             None => Ok(None),
-            Some(Content::Stored(stored)) => string_of(stored).map(Some),
+            Some(Content::Stored(stored)) => plain_string_of(stored).map(Some),
             Some(Content::Tree(_)) => Err(WRONG_TYPE.into()),
         }
     }

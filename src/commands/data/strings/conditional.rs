@@ -3,7 +3,6 @@
 use super::new_expiry;
 use super::options::{Condition, Options, OptionsOf};
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
-use crate::commands::draft::string_of;
 use crate::commands::keys;
 use crate::commands::table::Refusal;
 use crate::commands::table::refusals::DIGESTS;
@@ -35,7 +34,9 @@ pub(super) fn delex(call: &mut Call<'_>) -> Result<(), Stop> {
         _ => return Err("ERR wrong number of arguments for 'delex' command".into()),
     };
     let Some(stored) = call.key.stored()? else { return call.reply.integer(0) };
-    string_of(stored).map_err(|_| "ERR Key should be of string type if conditions are specified")?;
+    if !annulus_object::value::is_string(stored) {
+        return Err("ERR Key should be of string type if conditions are specified".into());
+    }
     delete_if(call, Condition::comparison(&name, 3).ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?)
 }
 

@@ -81,6 +81,8 @@ pub enum Feature {
     DotRanges,
     /// A proposer tells the sender of a forwarded round its ballot, by which that node can settle a doubt (rule G4).
     BallotReports,
+    /// A keyspace may compress its strings and pages.
+    Compression,
 }
 
 impl Feature {
@@ -119,7 +121,8 @@ impl Feature {
             | Self::ExpiryIds
             | Self::StringReceipts
             | Self::DotRanges
-            | Self::BallotReports => 11,
+            | Self::BallotReports
+            | Self::Compression => 11,
         }
     }
 }

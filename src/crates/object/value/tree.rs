@@ -56,7 +56,7 @@ use patch::{Change, ChangedRanges};
 use read_limit::ReadLimit;
 use redo_log::RedoLog;
 pub use root::{RootHeader, RootId, describe_page, describe_segment, has_long_log, header_of_root, page_version};
-pub(super) use root::{summary_of_root, type_of_root};
+pub(super) use root::{split_plain_page, summary_of_root, type_of_root};
 pub use salvage::Salvaged;
 use undo::{Savepoint, UndoLog};
 pub use walk::{TreeWalk, VisitId};
@@ -451,7 +451,7 @@ impl Tree {
 
     fn supply_segment(&mut self, number: u64, stored: Option<&[u8]>) -> Result<(), PageError> {
         if let Some(position) = self.log.position_of_missing(number) {
-            self.log.load(position, root::commits_of_segment(stored.ok_or(PageError::Behind)?)?)?;
+            self.log.load(position, &root::commits_of_segment(stored.ok_or(PageError::Behind)?)?)?;
             self.catch_up();
         }
         Ok(())

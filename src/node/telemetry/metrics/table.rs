@@ -274,6 +274,8 @@ metrics! {
     Counter LogLinesDropped "log_lines_dropped" "Lines that were not logged because standard error was blocked or closed; counted by core 0";
     Counter SetsRechecked "sets_rechecked" "Forwarded SETs that ended in doubt, and were looked up in a Paxos round";
     Gauge IoWindowBytes "io_window_bytes" "Bytes of background I/O that the node may have at the disk while it has clients; reported by core 0";
+    Counter CompressionPlainBytes "compression_plain_bytes" "Bytes of the strings that were written to keyspaces with compression";
+    Counter CompressionStoredBytes "compression_stored_bytes" "Bytes in which those strings were stored";
 }
 
 /// Commands by what they are about.

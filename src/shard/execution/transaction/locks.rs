@@ -18,6 +18,7 @@ use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::paxos::Contention;
 use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
+use annulus_object::value::compression;
 use annulus_object::value::tree::TreeId;
 use annulus_object::{Clock, Dot, Fullness, KeyMap};
 use smallvec::SmallVec;
@@ -29,7 +30,7 @@ use crate::bugs;
 use crate::commands::call::Stop;
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
-use crate::commands::draft::{Source, string_of};
+use crate::commands::draft::Source;
 use crate::commands::paged::OpenTree;
 use crate::commands::read_object::ReadObject;
 use crate::commands::transaction::{LockedKey, Refusal, RefusalKind};
@@ -96,6 +97,8 @@ pub(super) struct LockReply {
 pub(super) struct Grant {
     key: LockedKey,
     bytes: usize,
+    /// The length of its string, if that is compressed; else 0.
+    decompressed_bytes: usize,
     expires_at_ms: Option<u64>,
     read_ms: u64,
     highest: Clock,
@@ -128,7 +131,8 @@ impl Grant {
         let object = source.object;
         source.merges = policy.conflicts == Conflicts::Merge || object.is_some_and(|object| has_versions(&object));
         let value = source.value()?;
-        let is_string = value.as_ref().is_some_and(|value| string_of(value.bytes).is_ok());
+        let is_string = value.as_ref().is_some_and(|value| annulus_object::value::is_string(value.bytes));
+        let decompressed_bytes = value.and_then(|value| compression::plain_length(value.bytes)).unwrap_or(0);
         let (bytes, expires_at_ms) = value.map_or((0, 0), |value| (value.bytes.len(), value.expires_at_ms));
         let mut key = LockedKey {
             hash: source.key.key.hash,
@@ -145,6 +149,7 @@ impl Grant {
         Ok(Self {
             key,
             bytes,
+            decompressed_bytes,
             expires_at_ms,
             read_ms,
             highest,

@@ -117,10 +117,11 @@ impl Duplication {
 
     /// Takes the id of the new tree, and the seed of its versions. Its records are as old as that id says.
     pub(in crate::shard::execution) fn set_id(&mut self, core: &Core, (id, seed): (TreeId, u64)) {
+        let compression = core.collections.compression.effort(&self.destination.name);
         let root = if core.cluster.is_standalone() {
-            RootVersion::default()
+            RootVersion { compression, ..RootVersion::default() }
         } else {
-            RootVersion { birth: Some(Dot::of_change(id.birth(), core.now.unix_ms)), clock: id.birth() }
+            RootVersion { birth: Some(Dot::of_change(id.birth(), core.now.unix_ms)), clock: id.birth(), compression }
         };
         self.new_tree = Some(NewTree { id, seed, root, anchored_us: None });
     }

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a core has one CASPaxos round in flight for a record. An acceptor cannot tell two of them apart.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 
 use annulus_cluster::base::ids::ClientToken;
@@ -17,6 +18,7 @@ use annulus_object::{Actor, Clock, Dot, Fullness, SiblingRef, Write};
 use smallvec::SmallVec;
 
 use super::checkpoint_id::CheckpointId;
+use crate::commands::compression::Effort;
 use crate::commands::read_object::ReadObject;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -119,6 +121,8 @@ pub(in crate::shard::execution) struct RootVersion {
     pub(super) birth: Option<Dot>,
     /// The clock of its write.
     pub(super) clock: Clock,
+    /// Whether its keyspace compresses pages.
+    pub(super) compression: Effort,
 }
 
 /// A write of a record.
@@ -180,11 +184,12 @@ impl Update {
     }
 
     /// The value for [`Decision::Store`], and its expiry.
-    fn value(&self) -> (std::borrow::Cow<'_, [u8]>, u64) {
+    fn value(&self) -> (Cow<'_, [u8]>, u64) {
         match self {
-            Self::Page(page, _) => {
-                let page = page.bytes().expect("the page was patched");
-                (if mutated(Mutation::PagesNotStable) { without_stable_flag(page).into() } else { page.into() }, 0)
+            Self::Page(page, root) => {
+                let plain = page.bytes().expect("the page was patched");
+                let page = root.compression.apply(plain).map_or(Cow::Borrowed(plain), Cow::Owned);
+                (if mutated(Mutation::PagesNotStable) { without_stable_flag(&page).into() } else { page }, 0)
             }
             Self::Anchor { anchor, .. } => (anchor.encode().into(), Anchor::EXPIRES_AT_MS),
             Self::Delete(_) => unreachable!("it stores no value"),

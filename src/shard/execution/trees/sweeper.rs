@@ -51,6 +51,7 @@ const GRACE_US: u64 = 2 * RENEWAL_US;
 fn is_root_of(tree: TreeId, sibling: &SiblingRef<'_>) -> bool {
     let is_root = |value: &[u8]| match TypedValue::of(value) {
         TypedValue::String(_) | TypedValue::Collection(_) => false,
+        TypedValue::Unknown if annulus_object::value::is_string(value) => false,
         TypedValue::Paged(_) | TypedValue::Unknown => RootId::of(value).is_none_or(|root| root.tree == tree),
     };
     match sibling.value.and_then(Intent::decode) {

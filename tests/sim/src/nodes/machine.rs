@@ -31,6 +31,9 @@ use crate::clock::{Instant, MILLISECOND, NodeClock};
 use crate::engine_store::{Sizes, flip_bits, remove_layouts_but};
 use crate::seeds::{Consumer, Random, mix};
 
+/// One in so many seeds compresses all its strings and pages. The number is prime, so it is independent of the other choices.
+const COMPRESSING_EVERY: u64 = 7;
+
 const BASE_PORT: u16 = 7379;
 /// More than any run fills.
 pub(super) const AMPLE_BYTES: u64 = 1 << 40;
@@ -538,6 +541,9 @@ impl World {
             }
             if let Some((leased_keys, short_passes)) = self.long_commands.small_transactions {
                 shard.limit_small_transactions(leased_keys, short_passes);
+            }
+            if self.seed % COMPRESSING_EVERY == COMPRESSING_EVERY - 1 {
+                shard.compress_everything();
             }
             if let Some(leases_max) = self.long_commands.leases_max {
                 shard.limit_leases(leases_max);

@@ -47,6 +47,7 @@ const TRANSACTIONS: u32 = 10;
 const NUMBERED_SETTINGS: u32 = 11;
 const WRITE_BATCHES: u32 = 11;
 const STRING_RECEIPTS: u32 = 11;
+const COMPRESSION: u32 = 11;
 const DOT_RANGES: u32 = 11;
 const BALLOT_REPORTS: u32 = 11;
 
@@ -162,6 +163,7 @@ fn of_value(stored: Option<&[u8]>) -> u32 {
         .max(since(TRANSACTIONS, stored.is_some_and(value::needs_protocol_10)))
         .max(since(LONG_REDO_LOGS, stored.is_some_and(value::tree::has_long_log)))
         .max(since(STRING_RECEIPTS, stored.is_some_and(value::is_string_with_receipts)))
+        .max(since(COMPRESSION, stored.is_some_and(value::compression::is_compressed)))
 }
 
 fn of_object(bytes: &[u8]) -> u32 {

@@ -94,7 +94,7 @@ pub(super) fn size(key: &BackedUpKey) -> io::Result<KeySize> {
     let (shown, _) = &key.siblings[0];
     let (type_name, count) = shape(shown);
     let elements = (!matches!(shown, Value::String(_))).then_some(count);
-    Ok(KeySize { bytes: bytes as u64, name: key.database.name(&key.key), type_name, elements })
+    Ok(KeySize { bytes: bytes as u64, name: key.database.name(&key.key), type_name, elements, compressible: 0 })
 }
 
 pub(super) fn write(key: &BackedUpKey, with_elements: bool, out: &mut dyn Write) -> io::Result<()> {

@@ -114,7 +114,7 @@ fn print(
         if record.kind() == Kind::Siblings {
             return Err(Failure::several_values());
         }
-        out.write_all(typed::raw(record.body())?)?;
+        out.write_all(&typed::raw(record.body())?)?;
     } else {
         let mut findings = Findings::default();
         if !write_with_elements(&site, record, &Pages::new(store, partition)?, json, &mut findings, out)? {

@@ -100,6 +100,7 @@ fn hints_by_target(store: &mut Store, findings: &mut Findings) -> Result<BTreeMa
         let sum = Sum {
             count: totals.keys + totals.internal + totals.tombstones,
             bytes: totals.live_in_files + totals.live_in_log,
+            compressible: 0,
         };
         // Any record tells the partition's target.
         for version in &partition.current {

@@ -55,7 +55,8 @@ fn sum_of(versions: &[Version]) -> Sum {
 /// What a record's bytes count for.
 enum Owner {
     Key(KeySize, Vec<TreeId>),
-    Tree(TreeId),
+    /// With the bytes that compression would save.
+    Tree(TreeId, u64),
     Other(&'static str),
 }
 
@@ -75,7 +76,7 @@ fn add_partition(
         match record_of(&bytes, partition.number, version).map(|record| owner_of(&record, sum.bytes, now_ms)) {
             Ok(Owner::Key(key, trees)) if trees.is_empty() => usage.add_key(key),
             Ok(Owner::Key(key, trees)) => large_collections.push((key, trees)),
-            Ok(Owner::Tree(tree)) => pages.entry(tree).or_default().add(sum),
+            Ok(Owner::Tree(tree, compressible)) => pages.entry(tree).or_default().add(Sum { compressible, ..sum }),
             Ok(Owner::Other(kind)) => usage.add_other(kind, sum),
             Err(error) => {
                 store.note_unreadable(partition, version, &error, findings);
@@ -84,11 +85,20 @@ fn add_partition(
         }
     }
     for (mut key, trees) in large_collections {
-        key.bytes += trees.iter().filter_map(|tree| pages.remove(tree)).map(|sum| sum.bytes).sum::<u64>();
+        for sum in trees.iter().filter_map(|tree| pages.remove(tree)) {
+            key.bytes += sum.bytes;
+            key.compressible += sum.compressible;
+        }
         usage.add_key(key);
     }
     pages.into_values().for_each(|sum| usage.add_other("pages without a key", sum));
     Ok(())
+}
+
+/// The bytes that a stored value would lose if it were written again with `compression zstd`.
+fn compressible_bytes(stored: &[u8]) -> u64 {
+    let plain = value::without_receipts(stored);
+    value::compression::compress_if_smaller(plain).map_or(0, |compressed| plain.len() - compressed.len()) as u64
 }
 
 fn owner_of(record: &RecordRef<'_>, bytes: u64, now_ms: u64) -> Owner {
@@ -96,7 +106,7 @@ fn owner_of(record: &RecordRef<'_>, bytes: u64, now_ms: u64) -> Owner {
         return Owner::Other(if record.deletes() { "tombstones" } else { "expired" });
     };
     if let Some(InternalName::Page(tree, _) | InternalName::Anchor(tree)) = InternalName::parse(record.key()) {
-        return Owner::Tree(tree);
+        return Owner::Tree(tree, compressible_bytes(stored));
     }
     if Database::split_user_key(record.key()).is_none() {
         return Owner::Other("transactions");
@@ -111,6 +121,8 @@ fn owner_of(record: &RecordRef<'_>, bytes: u64, now_ms: u64) -> Owner {
     // A deferred write has only the changes of its collection.
     let packed = value::collection_of(stored).filter(|_| !value::is_deferred(stored));
     let elements = packed.map(|packed| packed.len()).or_else(|| Some(trees::open(stored)?.len()));
-    let key = KeySize { bytes, name: record.key().to_vec(), type_name: value::type_name(stored), elements };
+    let name = record.key().to_vec();
+    let compressible = compressible_bytes(stored);
+    let key = KeySize { bytes, name, type_name: value::type_name(stored), elements, compressible };
     Owner::Key(key, trees::of_record(record, now_ms).iter().map(Tree::id).collect())
 }

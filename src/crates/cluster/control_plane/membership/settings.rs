@@ -24,7 +24,7 @@
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
 //!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww, 2 merge),
-//!          index (1: 0 auto, 1 hash, 2 ordered), zero (1), time to live in milliseconds (8)
+//!          index (1: 0 auto, 1 hash, 2 ordered), compression (1: 0 none, 1 zstd), time to live in milliseconds (8)
 //!     2    of kind 6: cut-off-after in milliseconds
 //! ```
 //!
@@ -33,7 +33,8 @@
 use std::collections::BTreeMap;
 
 use annulus_object::keyspace::{
-    Conflicts, CutOffAfter, Index, KEYSPACES_MAX, Keyspace, KeyspaceName, Keyspaces, PREFIX_BYTES_MAX, Policy, Replicas,
+    Conflicts, Index, KEYSPACES_MAX, Keyspace, KeyspaceName, KeyspaceOptions, Keyspaces, PREFIX_BYTES_MAX, Policy,
+    Replicas,
 };
 use annulus_object::{Clock, Database};
 
@@ -86,8 +87,8 @@ pub enum SettingChange {
     CopiesReached(u8),
     /// Gives up the writes that a restore from snapshots of different rings may lack.
     AcceptRestore,
-    /// Gives a keyspace a policy and a `cut-off-after`.
-    KeyspaceWithCutOff(KeyspaceName, Policy, CutOffAfter),
+    /// Gives a keyspace a policy and its options.
+    KeyspaceWithCutOff(KeyspaceName, Policy, KeyspaceOptions),
     /// Sets the bits of `notify-keyspace-events`.
     EventClasses(u16),
 }
@@ -96,7 +97,8 @@ impl SettingChange {
     /// The oldest protocol version that members may have for this change.
     pub(crate) fn oldest_version(self) -> u32 {
         match self {
-            Self::KeyspaceWithCutOff(.., after) if after != CutOffAfter::DEFAULT => {
+            Self::KeyspaceWithCutOff(.., options) if options.compresses() => Feature::Compression.since_version(),
+            Self::KeyspaceWithCutOff(.., options) if options.has_cut_off_after() => {
                 Feature::CutOffAfter.since_version()
             }
             Self::EventClasses(_) => Feature::KeyspaceEvents.since_version(),
@@ -109,7 +111,7 @@ impl SettingChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     /// A tombstone has no policy.
-    keyspaces: BTreeMap<KeyspaceName, Register<Option<(Policy, CutOffAfter)>>>,
+    keyspaces: BTreeMap<KeyspaceName, Register<Option<(Policy, KeyspaceOptions)>>>,
     copies_target: Option<Register<u8>>,
     copies_step: Option<Register<u8>>,
     event_classes: Option<Register<u16>>,
@@ -133,8 +135,9 @@ impl Settings {
     pub fn oldest_version(&self) -> u16 {
         match self.restored_rings {
             _ if !self.numbered.is_empty() => self.finalized_version() as u16,
+            _ if self.options().any(|(_, options)| options.compresses()) => Feature::Compression.since_version() as u16,
             Some(_) => Feature::RestoredRings.since_version() as u16,
-            None if self.cut_offs().next().is_some() => Feature::CutOffAfter.since_version() as u16,
+            None if self.options().next().is_some() => Feature::CutOffAfter.since_version() as u16,
             None if self.event_classes.is_some() => Feature::KeyspaceEvents.since_version() as u16,
             None if self.is_empty() => 0,
             None => SETTINGS_SINCE_VERSION,
@@ -180,13 +183,13 @@ impl Settings {
     /// Builds the lookup table of the keyspaces.
     #[must_use]
     pub fn keyspaces(&self) -> Keyspaces {
-        self.cut_offs().fold(Keyspaces::new(self.live()), |table, (name, after)| table.with_cut_off_after(name, after))
+        self.options().fold(Keyspaces::new(self.live()), |table, (name, after)| table.with_cut_off_after(name, after))
     }
 
-    /// The keyspaces whose `cut-off-after` is not the default.
-    fn cut_offs(&self) -> impl Iterator<Item = (KeyspaceName, CutOffAfter)> {
+    /// The keyspaces whose options are not the default.
+    fn options(&self) -> impl Iterator<Item = (KeyspaceName, KeyspaceOptions)> {
         let all = self.keyspaces.iter().filter_map(|(name, register)| Some((*name, register.value?.1)));
-        all.filter(|(_, after)| *after != CutOffAfter::DEFAULT)
+        all.filter(|(_, after)| *after != KeyspaceOptions::DEFAULT)
     }
 
     /// The same for a node that may be a cache. A replica that has evicted a value has lost its context too, so only
@@ -238,7 +241,7 @@ impl Settings {
         let mut settings = Self::default();
         match change {
             SettingChange::Keyspace(name, policy) => {
-                let value = policy.map(|policy| (policy, CutOffAfter::DEFAULT));
+                let value = policy.map(|policy| (policy, KeyspaceOptions::DEFAULT));
                 settings.keyspaces.insert(name, Register { stamp, value });
             }
             SettingChange::KeyspaceWithCutOff(name, policy, after) => {
@@ -313,17 +316,17 @@ impl Settings {
         for (name, Register { stamp, value }) in &self.keyspaces {
             out.push(match value {
                 None => DROPPED_KEYSPACE,
-                Some((_, CutOffAfter::DEFAULT)) => KEYSPACE,
-                Some(_) => KEYSPACE_WITH_CUT_OFF,
+                Some((_, options)) if options.has_cut_off_after() => KEYSPACE_WITH_CUT_OFF,
+                Some(_) => KEYSPACE,
             });
             stamp.encode(out);
             let length = u8::try_from(name.prefix().len()).expect("a prefix is short");
             out.extend_from_slice(&[name.database().number(), length]);
             out.extend_from_slice(name.prefix());
-            let Some((policy, after)) = value else { continue };
-            encode_policy(policy, out);
-            if *after != CutOffAfter::DEFAULT {
-                out.extend_from_slice(&after.as_ms().to_le_bytes());
+            let Some((policy, options)) = value else { continue };
+            encode_policy(policy, options.compresses(), out);
+            if options.has_cut_off_after() {
+                out.extend_from_slice(&options.as_ms().to_le_bytes());
             }
         }
         self.numbered.encode(NUMBERED, out);
@@ -375,11 +378,13 @@ impl Settings {
             let length = bytes.u8()?;
             let name = KeyspaceName::new(database, bytes.take(length.into())?)?;
             let value = match kind {
-                KEYSPACE => Some((read_policy(bytes)?, CutOffAfter::DEFAULT)),
-                KEYSPACE_WITH_CUT_OFF => {
-                    let policy = read_policy(bytes)?;
-                    let after = CutOffAfter::from_ms(bytes.u16()?.into());
-                    Some((policy, after.filter(|after| *after != CutOffAfter::DEFAULT)?))
+                KEYSPACE | KEYSPACE_WITH_CUT_OFF => {
+                    let (policy, compresses) = read_policy(bytes)?;
+                    let options = match kind {
+                        KEYSPACE => KeyspaceOptions::DEFAULT,
+                        _ => KeyspaceOptions::from_ms(bytes.u16()?.into()).filter(|it| it.has_cut_off_after())?,
+                    };
+                    Some((policy, options.with_compression(compresses)))
                 }
                 DROPPED_KEYSPACE => None,
                 _ => return None,
@@ -393,7 +398,7 @@ impl Settings {
     }
 }
 
-fn encode_policy(policy: &Policy, out: &mut Vec<u8>) {
+fn encode_policy(policy: &Policy, compresses: bool, out: &mut Vec<u8>) {
     fn number<T: PartialEq>(all: &[T], one: T) -> u8 {
         all.iter().position(|other| *other == one).expect("all are numbered") as u8
     }
@@ -405,21 +410,24 @@ fn encode_policy(policy: &Policy, out: &mut Vec<u8>) {
         None => UNSET,
     }));
     out.extend([number(&SERVES_CUT_OFF, serves_cut_off), acks_early.into(), number(&CONFLICTS, conflicts)]);
-    out.extend([number(&INDEXES, index), 0]);
+    out.extend([number(&INDEXES, index), compresses.into()]);
     out.extend_from_slice(&ttl_ms.to_le_bytes());
 }
 
-fn read_policy(bytes: &mut CheckedBytes<'_>) -> Option<Policy> {
+/// A policy, and whether its keyspace compresses.
+fn read_policy(bytes: &mut CheckedBytes<'_>) -> Option<(Policy, bool)> {
     let replicas = |byte: u8, least: u8| match byte {
         UNSET => Some(None),
         ALL => Some(Some(Replicas::All)),
         MAJORITY => Some(Some(Replicas::Majority)),
         count => (count >= least && usize::from(count) <= COPIES_MAX).then_some(Some(Replicas::Count(count))),
     };
-    let &[r, w, pr, pw, dw, serves_cut_off, acks_early @ 0..=1, conflicts, index, 0] = bytes.take(10)? else {
+    let &[r, w, pr, pw, dw, serves_cut_off, acks_early @ 0..=1, conflicts, index, compresses @ 0..=1] =
+        bytes.take(10)?
+    else {
         return None;
     };
-    Some(Policy {
+    let policy = Policy {
         r: replicas(r, 1)?,
         w: replicas(w, 1)?,
         pr: replicas(pr, 0)?,
@@ -430,7 +438,8 @@ fn read_policy(bytes: &mut CheckedBytes<'_>) -> Option<Policy> {
         conflicts: *CONFLICTS.get(usize::from(conflicts))?,
         index: *INDEXES.get(usize::from(index))?,
         ttl_ms: bytes.u64()?,
-    })
+    };
+    Some((policy, compresses == 1))
 }
 
 #[cfg(test)]
@@ -464,9 +473,9 @@ mod tests {
         write(&mut map, change("", Some(Policy::DEFAULT)));
         write(&mut map, change("a:", None));
         let name = KeyspaceName::new(Database::ZERO, b"c:").unwrap();
-        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, CutOffAfter::DEFAULT));
+        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, KeyspaceOptions::DEFAULT));
         assert_eq!(map.settings().oldest_version(), SETTINGS_SINCE_VERSION);
-        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, CutOffAfter::MIN));
+        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, KeyspaceOptions::MIN));
         assert_eq!(map.settings().oldest_version(), 10);
         write(&mut map, SettingChange::Copies(5));
         write(&mut map, SettingChange::CopiesReached(4));

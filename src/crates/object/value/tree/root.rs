@@ -4,11 +4,13 @@
 //! root   an empty collection with the flag "paged", and two sections:
 //!          tree   id u128 │ version │ next page number │ [summary of field expiries] │ for each order: height u8, bytes, packed top node
 //!          log    short or long: see `redo_log::encoding`
-//! page   marker 8 │ type 5 │ flags │ type of the collection u8 │ version │ height u8 │ packed node
+//! page   marker 8 │ type 5 │ flags │ type of the collection u8 │ version │ height u8 │ packed node, which may be compressed
 //! ```
 //!
 //! A version is its count of commits and a u32. Other numbers are LEB128, and a packed node lacks its marker. A page can be read without its root: the leaves of a
 //! sorted set are packed as hashes in the order by label, and as sorted sets in the order by score.
+
+use std::borrow::Cow;
 
 use annulus_base::bytes::{Reader, put_bytes, put_varint};
 
@@ -23,8 +25,8 @@ use crate::mutation::{Mutation, mutated};
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::field_expiry::{ExpirySummary, SUMMARY_BYTES};
 use crate::value::{
-    BODY_AT, CUMULATIVE, CollectionType, FIELD_EXPIRIES, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE,
-    Section, TYPE_AT,
+    BODY_AT, COMPRESSED_PAGE, CUMULATIVE, CollectionType, FIELD_EXPIRIES, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE,
+    PAGED, STABLE, Section, TYPE_AT, compression,
 };
 
 /// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
@@ -225,22 +227,40 @@ pub(super) fn encode_segment(of_type: CollectionType, version: TreeVersion, comm
 }
 
 /// The commits of a stored segment, which are not checked yet.
-pub(super) fn commits_of_segment(stored: &[u8]) -> Result<&[u8], DecodeError> {
-    split_page(stored)?.1.rest().strip_prefix(&[SEGMENT_HEIGHT]).ok_or(DecodeError::Field)
+pub(super) fn commits_of_segment(stored: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
+    body_of(stored, split_page(stored)?.1.rest().strip_prefix(&[SEGMENT_HEIGHT]).ok_or(DecodeError::Field)?)
+}
+
+/// The plain form of the bytes behind a page's height.
+fn body_of<'a>(stored: &[u8], body: &'a [u8]) -> Result<Cow<'a, [u8]>, DecodeError> {
+    if stored[FLAGS_AT] & COMPRESSED_PAGE == 0 {
+        return Ok(body.into());
+    }
+    compression::decompress(body).map(Cow::Owned).map_err(|_| DecodeError::Field)
+}
+
+/// The header and the body of a page or a segment that is not compressed.
+pub(in crate::value) fn split_plain_page(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+    let body_bytes = split_page(stored).ok()?.1.rest().len().checked_sub(1)?;
+    (stored[FLAGS_AT] & COMPRESSED_PAGE == 0).then(|| stored.split_at(stored.len() - body_bytes))
 }
 
 /// The version of a stored value and the number of its commits, if that is a sound segment of a redo log.
 #[must_use]
 pub fn describe_segment(stored: &[u8]) -> Option<(TreeVersion, usize)> {
     let commits = commits_of_segment(stored).ok().filter(|commits| Commit::check_all(commits).is_ok())?;
-    Some((page_version(stored)?, Commit::all_in(commits).count()))
+    Some((page_version(stored)?, Commit::all_in(&commits).count()))
 }
 
 /// A page's version, and the rest of it.
 fn split_page(stored: &[u8]) -> Result<(TreeVersion, Reader<'_>), DecodeError> {
     let is_page = stored.starts_with(&MARKER) && stored.get(TYPE_AT) == Some(&PAGE_TYPE);
-    let is_known = is_page && stored.get(FLAGS_AT).is_some_and(|flags| flags & !INTERNAL_FLAGS == 0);
-    let mut reader = Reader::new(stored.get(BODY_AT..).filter(|_| is_known).ok_or(DecodeError::Field)?);
+    let is_known =
+        is_page && stored.get(FLAGS_AT).is_some_and(|flags| flags & !(INTERNAL_FLAGS | COMPRESSED_PAGE) == 0);
+    if !is_known {
+        return Err(DecodeError::Field);
+    }
+    let mut reader = Reader::new(&stored[BODY_AT..]);
     read_type(&mut reader)?;
     Ok((read_version(&mut reader)?, reader))
 }
@@ -260,7 +280,7 @@ pub fn describe_page(stored: &[u8]) -> Option<(TreeVersion, u8, usize)> {
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
     let (version, mut reader) = split_page(stored)?;
     let height = Some(reader.u8()?).filter(|height| *height != SEGMENT_HEIGHT).ok_or(DecodeError::Field)?;
-    Node::new(version, height, [&MARKER, reader.rest()].concat()).checked()
+    Node::new(version, height, [&MARKER, &*body_of(stored, reader.rest())?].concat()).checked()
 }
 
 #[inline]

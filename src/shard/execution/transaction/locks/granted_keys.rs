@@ -37,8 +37,8 @@ impl GrantedKeys {
         self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
         self.last_read_ms = self.last_read_ms.max(grant.read_ms);
         self.highest = self.highest.max(grant.highest);
-        if grant.bytes >= LARGE_VALUE_BYTES {
-            let bytes = memory.unreserved_value_bytes(grant.bytes);
+        if grant.bytes >= LARGE_VALUE_BYTES || grant.decompressed_bytes > 0 {
+            let bytes = memory.unreserved_value_bytes(grant.bytes) + grant.decompressed_bytes;
             self.copied_bytes += bytes;
             self.copied_bytes -= self.large_values.insert(hash, bytes).unwrap_or(0);
         }

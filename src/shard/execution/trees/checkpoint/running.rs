@@ -127,7 +127,7 @@ impl Trees {
         (dot, birth): (Dot, Dot),
     ) {
         let clock = dot.clock.max(pending.any().root.tree.birth());
-        self.start(core, owner, pending, RootVersion { birth: Some(birth), clock }, None);
+        self.start(core, owner, pending, RootVersion { birth: Some(birth), clock, ..RootVersion::default() }, None);
     }
 
     /// Starts a checkpoint of a standalone node when its root's commit is durable.
@@ -149,6 +149,7 @@ impl Trees {
         root: RootVersion,
         commit: Option<Commit>,
     ) {
+        let root = RootVersion { compression: core.collections.compression.effort(owner.bytes), ..root };
         let tree = pending.any().root.tree;
         let state = self.checkpoints.state_of(owner, tree);
         pending.write_back.take_if(|(_, progress)| state.is_writing_back() || state.progress.supersedes(progress));

@@ -53,12 +53,12 @@ fn the_longest_prefix_of_the_database_gives_the_policy() {
     assert_eq!(
         policy("DYN.KEYSPACE s:1"),
         "prefix s: db 0 preset timestamp n 3 r 2 w 2 pr 0 pw 0 dw 2 when_cut_off refuse conflicts lww durability sync \
-         ttl 30min index auto cut_off_after 1s"
+         ttl 30min index auto cut_off_after 1s compression none"
     );
     assert_eq!(
         policy("DYN.KEYSPACE s:hot:1"),
         "prefix s:hot: db 0 preset read-mostly n 3 r 1 w 3 pr 0 pw 0 dw 3 when_cut_off refuse conflicts siblings \
-         durability sync ttl - index hash cut_off_after 1s"
+         durability sync ttl - index hash cut_off_after 1s compression none"
     );
     assert!(policy("DYN.KEYSPACE s").starts_with("prefix - db 0 preset - n 3 r 2 w 2 "));
     assert!(policy("SELECT 2; DYN.KEYSPACE s:1").starts_with("prefix s: db 2 preset - n 3 r 2 w 1 pr 0 pw 1 dw 1 "));

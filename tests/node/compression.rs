@@ -1,0 +1,152 @@
+//! The keyspace policy `compression zstd` on real nodes: it saves disk, and changes no reply.
+
+use std::path::Path;
+
+use crate::relayed_cluster::Cluster;
+use serde_json::{Value, json};
+use support::directory::Directory;
+use support::figures::Figures;
+use support::node::Options;
+use support::random::Random;
+use support::resp::{Client, Reply};
+use support::{inspect, wait_until};
+
+const COMPRESS: &str = "DYN.ADMIN KEYSPACE SET z: compression zstd";
+const WORDS: [&str; 12] =
+    ["blue", "cotton", "garden", "kettle", "lamp", "large", "oak", "shirt", "small", "steel", "table", "wool"];
+
+/// An order of a shop, with random ids and prices. It has 200 B to 4 KB, and 1 KB on average.
+fn order(random: &mut Random) -> String {
+    let word = |random: &mut Random| WORDS[random.below(WORDS.len() as u64) as usize];
+    let longest = if random.one_in(6) { 32 } else { 9 };
+    let items: Vec<Value> = (0..=random.below(longest))
+        .map(|_| {
+            json!({
+                "sku": format!("SKU-{:06}", random.below(1_000_000)),
+                "title": format!("{} {} {}", word(random), word(random), word(random)),
+                "quantity": 1 + random.below(4),
+                "price": { "cents": random.below(20_000), "currency": "EUR" },
+                "gift": random.one_in(9),
+            })
+        })
+        .collect();
+    let order = json!({
+        "id": format!("{:016x}{:016x}", random.bits(), random.bits()),
+        "customer": format!("{}{}@example.org", word(random), random.below(100_000)),
+        "created_ms": 1_800_000_000_000 + random.below(1 << 32),
+        "items": items,
+    });
+    order.to_string()
+}
+
+/// A figure of `annulus-inspect space` for one prefix.
+fn space(data: &Path, prefix: &str, figure: &str) -> f64 {
+    let space: Value = serde_json::from_slice(&inspect::output(&["space", "--json"], data)).expect("it is JSON");
+    let mut prefixes = space["prefixes"].as_array().expect("a list").iter();
+    prefixes.find(|sum| sum["prefix"] == prefix).and_then(|sum| sum[figure].as_f64()).expect("the prefix has keys")
+}
+
+#[test]
+fn json_takes_at_most_six_tenths_of_its_disk_and_the_inspector_foresees_that() {
+    let directory = Directory::new("compressed-json");
+    let options = Options::new(directory.path()).cores(1);
+    let mut node = options.start();
+    let mut client = node.client();
+    assert_eq!(client.words(COMPRESS).error(), None);
+    let mut random = Random::new(1);
+    let orders: Vec<String> = (0..300).map(|_| order(&mut random)).collect();
+    for (number, order) in orders.iter().enumerate() {
+        let [plain, compressed] = ["p", "z"].map(|prefix| format!("{prefix}:{number}"));
+        client
+            .command(&[b"MSET", plain.as_bytes(), order.as_bytes(), compressed.as_bytes(), order.as_bytes()])
+            .expect_ok();
+    }
+    let plain_bytes = orders.iter().map(String::len).sum::<usize>() as u64;
+    wait_until("the metric", || Figures::of(&mut client).get("compression_plain_bytes") >= plain_bytes);
+    node.kill();
+
+    inspect::verify(directory.path()).unwrap();
+    let [plain, compressed] = ["p:", "z:"].map(|prefix| space(directory.path(), prefix, "bytes"));
+    println!("{compressed} of {plain} bytes: {:.2}", compressed / plain);
+    assert!(compressed <= 0.6 * plain);
+    assert!((space(directory.path(), "p:", "bytes_with_compression") / compressed - 1.0).abs() < 0.03);
+    assert_eq!(inspect::output(&["get", "z:7", "--raw"], directory.path()), orders[7].as_bytes());
+
+    let mut node = options.start();
+    let mut client = node.client();
+    assert_eq!(client.words("DYN.ADMIN KEYSPACE DROP z:").error(), None);
+    for (number, order) in orders.iter().enumerate() {
+        assert_eq!(client.words(&format!("GET z:{number}")).bytes(), order.as_bytes());
+    }
+    node.stop();
+}
+
+/// In these commands `@` stands for the prefix, and `$` for a text that compresses.
+const COMMANDS: &str = "SET @a $; GET @a; STRLEN @a; TYPE @a; OBJECT ENCODING @a; GETRANGE @a 5 40; DUMP @a; BITCOUNT @a; \
+    INCR @a; LPUSH @a x; XADD @a * f v; SUNION @a @b; PFCOUNT @a; EXPIRE @a 1000; GET @a; SET @a $ GET; SET @a $1 IFEQ $; \
+    MSET @b $ @c $2; MGET @a @b @c @none; BITOP XOR @d @a @b @c @a; GET @d; LCS @a @b LEN; APPEND @b !; GET @b; SETBIT @c 7 1; \
+    GET @c; COPY @a @e; RENAME @e @f; GETDEL @f; SET @g $; DELEX @g IFEQ $; RPUSH @list a; SORT @list BY nosort GET @*; \
+    MULTI; SET @h $; GET @h; BITOP OR @i @h @a; MGET @h @list; APPEND @h ?; EXEC; GET @h; GET @i; \
+    EVAL redis.call('set',KEYS[1],ARGV[1])return(redis.call('get',KEYS[1])) 1 @j $; GETEX @j PERSIST; DEL @j";
+
+fn expect_equal_replies(client: &mut Client) {
+    assert_eq!(client.words(COMPRESS).error(), None);
+    let text = "a-text-that-repeats,".repeat(40);
+    let [plain, compressed] = ["p:", "z:"].map(|prefix| -> Vec<Reply> {
+        COMMANDS.split("; ").map(|command| client.words(&command.replace('@', prefix).replace('$', &text))).collect()
+    });
+    for ((command, plain), compressed) in COMMANDS.split("; ").zip(plain).zip(compressed) {
+        assert_eq!(compressed, plain, "{command}");
+    }
+    assert_eq!(client.words(&format!("DYN.PUT z:put {text}")).error(), None);
+    assert_eq!(client.words("DYN.GET z:put").items()[1].bytes(), text.as_bytes());
+    wait_until("the metrics", || {
+        let figures = Figures::of(client);
+        figures.get("compression_stored_bytes") * 4 < figures.get("compression_plain_bytes")
+    });
+}
+
+#[test]
+fn a_standalone_node_gives_the_same_replies() {
+    let directory = Directory::new("compressed-replies");
+    let node = Options::new(directory.path()).cores(2).start();
+    expect_equal_replies(&mut node.client());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_gives_the_same_replies() {
+    let cluster = Cluster::start("compressed-cluster", 3);
+    let mut client = cluster.client(0);
+    wait_until("a finalized cluster", || client.words(COMPRESS).error().is_none());
+    wait_until("a majority", || client.words("INCR ready").error().is_none());
+    expect_equal_replies(&mut client);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_pages_of_a_large_collection_shrink() {
+    const FIELDS: usize = 3000;
+    let directory = Directory::new("compressed-pages");
+    let options = Options::new(directory.path()).cores(1);
+    let mut node = options.start();
+    let mut client = node.client();
+    assert_eq!(client.words(COMPRESS).error(), None);
+    let value = |field: usize| format!("the-value-of-the-field-with-the-number-{field}");
+    for first in (0..FIELDS).step_by(100) {
+        let pairs: String = (first..first + 100).map(|field| format!(" {field} {}", value(field))).collect();
+        for key in ["p:hash", "z:hash"] {
+            assert_eq!(client.words(&format!("HSET {key}{pairs}")).integer(), 100);
+        }
+    }
+    wait_until("the pages to be written", || {
+        space(directory.path(), "z:", "bytes") < 0.5 * space(directory.path(), "p:", "bytes")
+    });
+    node.stop();
+    inspect::verify(directory.path()).unwrap();
+    let node = options.start();
+    let mut client = node.client();
+    for field in (0..FIELDS).step_by(7) {
+        assert_eq!(client.words(&format!("HGET z:hash {field}")).bytes(), value(field).as_bytes());
+    }
+}
