@@ -3,7 +3,7 @@
 //! The node that runs a write's handler compresses its string, once. A command that reads the string decompresses it:
 //! see [`super::draft::string_of`].
 //!
-//! Invariant: the choice changes no reply, because every reader takes both forms.
+//! Invariant: every reader takes both forms, so the choice changes only the sizes that a node reports.
 
 use std::sync::Arc;
 
@@ -14,6 +14,8 @@ use annulus_object::value::{self, compression};
 const FAILURES_MAX: u8 = 8;
 /// It then tries one in this many.
 const TRY_EVERY: u8 = 32;
+/// A reply that is longer than its record by this much shows a compressed string.
+const UNRESERVED_EXPANSION_BYTES: usize = 1024;
 
 /// How a collection's pages are stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,8 +47,8 @@ pub(crate) struct Compression {
     failures: Vec<u8>,
     /// Every string and page is compressed as soon as all members can read that.
     pub(crate) is_forced: bool,
-    /// A GET outside the compressing keyspaces has met a compressed string.
-    pub(crate) has_met_leftover: bool,
+    /// A read has met a compressed string without its key's name at hand. Such strings outlast their policy.
+    has_met_expansion: bool,
     /// The bytes of the strings that it has been offered, and of their stored forms.
     pub(crate) plain_bytes: u64,
     pub(crate) stored_bytes: u64,
@@ -86,7 +88,19 @@ impl Compression {
     /// Whether a key's value may be much longer than its record, so that only the reply tells what a read needs.
     #[inline]
     pub(crate) fn may_expand(&self, name: &[u8]) -> bool {
-        self.has_met_leftover || self.is_on() && self.effort(name) != Effort::Plain
+        self.has_met_expansion || self.is_on() && self.effort(name) != Effort::Plain
+    }
+
+    /// The bytes that a DYN.GET reserves for a record of this size. It cannot be repeated once its reply is known.
+    pub(crate) fn bytes_to_reserve(&self, name: &[u8], record_bytes: usize) -> usize {
+        let may_be_compressed = self.has_met_expansion || self.keyspace_of(name).is_some();
+        if may_be_compressed { record_bytes.max(compression::PLAIN_BYTES_MAX) } else { record_bytes }
+    }
+
+    /// Notes the size of a reply that was made from a record.
+    #[inline]
+    pub(crate) fn on_reply(&mut self, record_bytes: usize, reply_bytes: usize) {
+        self.has_met_expansion |= reply_bytes > record_bytes + UNRESERVED_EXPANSION_BYTES;
     }
 
     /// The compressed form of a new value of the key with this stored name, if it is a string that is to be compressed.

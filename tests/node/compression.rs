@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use crate::readiness;
 use crate::relayed_cluster::Cluster;
 use serde_json::{Value, json};
 use support::directory::Directory;
-use support::figures::Figures;
-use support::node::Options;
+use support::node::{Options, free_ports};
 use support::random::Random;
 use support::resp::{Client, Reply};
 use support::{inspect, wait_until};
@@ -61,8 +61,6 @@ fn json_takes_at_most_six_tenths_of_its_disk_and_the_inspector_foresees_that() {
             .command(&[b"MSET", plain.as_bytes(), order.as_bytes(), compressed.as_bytes(), order.as_bytes()])
             .expect_ok();
     }
-    let plain_bytes = orders.iter().map(String::len).sum::<usize>() as u64;
-    wait_until("the metric", || Figures::of(&mut client).get("compression_plain_bytes") >= plain_bytes);
     node.kill();
 
     inspect::verify(directory.path()).unwrap();
@@ -100,10 +98,47 @@ fn expect_equal_replies(client: &mut Client) {
     }
     assert_eq!(client.words(&format!("DYN.PUT z:put {text}")).error(), None);
     assert_eq!(client.words("DYN.GET z:put").items()[1].bytes(), text.as_bytes());
-    wait_until("the metrics", || {
-        let figures = Figures::of(client);
-        figures.get("compression_stored_bytes") * 4 < figures.get("compression_plain_bytes")
-    });
+    let [plain, compressed] = ["p:a", "z:a"].map(|key| client.words(&format!("MEMORY USAGE {key}")).integer());
+    assert!(compressed < plain / 2, "{compressed} of {plain} bytes");
+}
+
+/// A metric of a node with one core.
+fn counter(port: u16, name: &str) -> Option<u64> {
+    let metrics = readiness::get(port, "/metrics");
+    metrics.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse().ok()
+}
+
+#[test]
+fn the_metrics_show_the_gain() {
+    let directory = Directory::new("compressed-metrics");
+    let mut options = Options::new(directory.path()).cores(1);
+    options.port = free_ports();
+    let node = readiness::in_memory(options).start();
+    let mut client = node.client();
+    assert_eq!(client.words(COMPRESS).error(), None);
+    client.words(&format!("MSET z:a {0} p:a {0}", "a".repeat(1000))).expect_ok();
+    wait_until("the metric", || counter(node.port, "annulus_compression_plain_bytes_total") == Some(1000));
+    assert!(
+        counter(node.port, "annulus_compression_stored_bytes_total").is_some_and(|bytes| (1..100).contains(&bytes))
+    );
+}
+
+#[test]
+fn dyn_get_reserves_memory_for_the_plain_length() {
+    let directory = Directory::new("compressed-reads");
+    let mut options = Options::new(directory.path()).cores(1).argument("--memory-limit=128mb");
+    options.port = free_ports();
+    let node = readiness::in_memory(options).start();
+    let mut client = node.client();
+    assert_eq!(client.words(COMPRESS).error(), None);
+    for key in 0..8 {
+        client.words(&format!("SET z:{key} {}", "a".repeat(128 << 10))).expect_ok();
+    }
+    // These clients ask for 375 MiB, and read nothing.
+    let pipeline: String = (0..500).map(|number| format!("DYN.GET z:{}\r\n", number % 8)).collect();
+    let mut clients: Vec<Client> = (0..6).map(|_| node.client()).collect();
+    clients.iter_mut().for_each(|client| client.send(pipeline.as_bytes()).expect("the node reads"));
+    wait_until("a read to wait for memory", || counter(node.port, "annulus_memory_waits_total") > Some(0));
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub(crate) fn in_memory(options: Options) -> Options {
     options.durability("memory").argument("--http").argument(&address)
 }
 
-fn get(port: u16, path: &str) -> String {
+pub(crate) fn get(port: u16, path: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port + HTTP_OFFSET)).expect("the node serves HTTP");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("a short request");
     let mut answer = String::new();

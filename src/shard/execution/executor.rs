@@ -211,6 +211,11 @@ impl<D: Disk> Execution<D> {
         let record_bytes = if reads { self.engine().record_bytes(request.the_key()) } else { 0 };
         // Without a copy of the key, this node learns its size from the reply. A read that finds no room is then repeated.
         let is_remote = reads && record_bytes == 0 && !core.cluster.is_replica(request.partition);
+        let record_bytes = if reads && access.is_none() {
+            core.collections.compression.bytes_to_reserve(request.the_key().bytes, record_bytes)
+        } else {
+            record_bytes
+        };
         if !core.reservations.try_reserve(to, record_bytes, CommitMode::QuorumRead.record_copies()) {
             self.queues.end(request.queue());
             return self.hold_command(core, request, to);

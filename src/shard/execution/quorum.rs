@@ -37,9 +37,6 @@ use crate::config::EventClasses;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
-/// The short path of GET reserves memory for the record. A reply that is longer by this much shows a compressed string.
-const UNRESERVED_EXPANSION_BYTES: usize = 1024;
-
 #[inline(always)]
 fn blind_put<'a>(
     core: &Core,
@@ -227,9 +224,7 @@ impl<D: Disk> Execution<D> {
                 let reply_start = out.len();
                 let reply = ReplyWriter { out, protocol };
                 call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
-                if out.len() - reply_start > bytes.len() + UNRESERVED_EXPANSION_BYTES {
-                    core.collections.compression.has_met_leftover = true;
-                }
+                core.collections.compression.on_reply(bytes.len(), out.len() - reply_start);
             }
             Reader::Command(command, number) => {
                 if command.carries_context() {
@@ -248,7 +243,9 @@ impl<D: Disk> Execution<D> {
                         Some(ReadVersion::of_object(&object)),
                     );
                 }
+                let reply_start = out.len();
                 dynamo::write_found(out, bytes, hash, core.now.unix_ms);
+                core.collections.compression.on_reply(bytes.len(), out.len() - reply_start);
             }
         }
         Reply::Ready
