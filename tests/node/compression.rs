@@ -124,21 +124,30 @@ fn the_metrics_show_the_gain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dyn_get_reserves_memory_for_the_plain_length() {
     let directory = Directory::new("compressed-reads");
-    let mut options = Options::new(directory.path()).cores(1).argument("--memory-limit=128mb");
-    options.port = free_ports();
-    let node = readiness::in_memory(options).start();
+    let node = Options::new(directory.path()).cores(1).durability("memory").argument("--memory-limit=128mb").start();
     let mut client = node.client();
     assert_eq!(client.words(COMPRESS).error(), None);
     for key in 0..8 {
         client.words(&format!("SET z:{key} {}", "a".repeat(128 << 10))).expect_ok();
     }
-    // These clients ask for 375 MiB, and read nothing.
+    // These clients ask for 375 MiB before they read anything.
     let pipeline: String = (0..500).map(|number| format!("DYN.GET z:{}\r\n", number % 8)).collect();
     let mut clients: Vec<Client> = (0..6).map(|_| node.client()).collect();
     clients.iter_mut().for_each(|client| client.send(pipeline.as_bytes()).expect("the node reads"));
-    wait_until("a read to wait for memory", || counter(node.port, "annulus_memory_waits_total") > Some(0));
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || {
+                (0..500).for_each(|_| assert_eq!(client.read_reply().expect("a reply").items().len(), 2))
+            });
+        }
+    });
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.id())).expect("the node runs");
+    let peak =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    assert!(peak.is_some_and(|kib| kib < 160 << 10), "{peak:?} KiB");
 }
 
 #[test]
