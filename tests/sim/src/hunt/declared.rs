@@ -11,7 +11,7 @@ use crate::{Options, VersionChoice, run_with};
 pub const SEEDS: u64 = 60;
 
 /// Bugs that few seeds catch, each with one that does. `sim --hunt --mutation BUG --seeds 600` finds another.
-const RARE: &[(&str, u64)] = &[("expiry-keeps-receipts", 219)];
+const RARE: &[(&str, u64)] = &[("expiry-keeps-receipts", 277)];
 
 /// Each bug that seeds must catch, and the flag of its workload. Scripted tests catch the other bugs.
 pub const AIMED: &[(&str, &str)] = &[
