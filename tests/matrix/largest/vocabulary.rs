@@ -224,7 +224,7 @@ const SPARED: &[(&str, &str)] = &[
     ("config|set dyn.admin|keyspace dyn.admin|compaction dyn.admin|reload", "it reconfigures the node"),
     ("config|resetstat", "it resets the figures that the test reads"),
     ("dyn.admin|join dyn.admin|leave dyn.admin|remove dyn.admin|forget", "it changes the members"),
-    ("dyn.admin|apply dyn.admin|weight", "it moves partitions"),
+    ("dyn.admin|apply dyn.admin|weight dyn.admin|ring-cores", "it moves partitions"),
     ("dyn.admin|snapshot dyn.admin|backup dyn.backup|cut dyn.backup|upload", "it starts a backup, which outlasts it"),
 ];
 
