@@ -17,7 +17,8 @@ fn version_of(entry: &Entry) -> u32 {
 }
 
 impl<H: Host> Control<H> {
-    /// Raises a setting for an operator. For `ring-cores`, the value is the number of cores. The error is the reason for the reply.
+    /// Raises a setting for an operator. For `ring-cores`, the value is the number of cores. The error is the
+    /// reason for the reply.
     pub(super) fn raise_for_operator(&mut self, setting: Setting, value: u64) -> Result<(), String> {
         if setting == Setting::AcceptedLoss {
             // That must not finalize an upgrade.
