@@ -65,6 +65,13 @@ pub(crate) enum Stop {
     Error(Cow<'static, str>),
 }
 
+impl Stop {
+    /// Whether the key has another type than the command works on.
+    pub(crate) fn is_wrong_type(&self) -> bool {
+        matches!(self, Self::Error(text) if text == WRONG_TYPE)
+    }
+}
+
 impl From<&'static str> for Stop {
     fn from(text: &'static str) -> Self {
         Self::Error(Cow::Borrowed(text))

@@ -43,6 +43,7 @@ mod time_slices;
 mod timing;
 mod transactions;
 mod two_cores;
+mod unreadable_values;
 mod users;
 mod wide;
 mod working_memory;

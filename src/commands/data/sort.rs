@@ -210,6 +210,9 @@ fn value_of(call: &mut MultiCall<'_, '_>, pattern: &[u8], label: &[u8]) -> Resul
     let rest = &pattern[star + 1..];
     let arrow = rest.windows(3).position(|window| window.starts_with(b"->"));
     let key = [&pattern[..star], label, &rest[..arrow.unwrap_or(rest.len())]].concat();
+    if !call.can_exist(&key) {
+        return Ok(None);
+    }
     let value = call.on_key(&key, |call| {
         let value = match arrow {
             None => call.key.string()?,
@@ -219,7 +222,7 @@ fn value_of(call: &mut MultiCall<'_, '_>, pattern: &[u8], label: &[u8]) -> Resul
         };
         Ok(value.map(<[u8]>::to_vec))
     });
-    if let Err(Stop::Error(_)) = value { Ok(None) } else { value }
+    if value.as_ref().is_err_and(Stop::is_wrong_type) { Ok(None) } else { value }
 }
 
 /// The labels in the order of their weights. As in Redis, the labels break ties only between numbers.

@@ -3,7 +3,7 @@
 use annulus_object::value::{TypedValue, compression};
 
 use super::{Change, Computed, Content, Draft, NewValue, content_after, stored_after, wrong_type};
-use crate::commands::call::{Stop, WRONG_TYPE};
+use crate::commands::call::Stop;
 use crate::commands::compression::Compression;
 
 const BAD_FRAME: &str =
@@ -60,7 +60,7 @@ impl Draft<'_> {
     /// The key's string; `None` also if it has another type, as in MGET.
     pub(crate) fn string_if_any(&mut self) -> Result<Option<&[u8]>, Stop> {
         match self.string() {
-            Err(Stop::Error(text)) if text == WRONG_TYPE => Ok(None),
+            Err(stop) if stop.is_wrong_type() => Ok(None),
             result => result,
         }
     }
@@ -91,7 +91,7 @@ mod tests {
     fn a_damaged_frame_is_an_error_reply() {
         let mut stored = compression::compress(&[b'a'; 500]).unwrap();
         assert_eq!(string_of(&stored, &mut Vec::new()), Ok(&[b'a'; 500][..]));
-        assert_eq!(wrong_type(&stored), WRONG_TYPE.into());
+        assert!(wrong_type(&stored).is_wrong_type());
         stored.pop();
         assert_eq!(string_of(&stored, &mut Vec::new()), Err(BAD_FRAME.into()));
     }

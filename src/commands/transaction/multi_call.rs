@@ -100,6 +100,11 @@ impl MultiCall<'_, '_> {
         })
     }
 
+    /// Whether a name is short enough for a key of the current database.
+    pub(crate) fn can_exist(&self, key: &[u8]) -> bool {
+        stored_name(self.database(), key).is_ok()
+    }
+
     /// Runs a step on a key of the current database. It makes at most one edit of a collection, and may be repeated.
     pub(crate) fn on_key<T>(
         &mut self,

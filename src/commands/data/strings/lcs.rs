@@ -20,7 +20,8 @@ struct Match {
 pub(super) fn lcs(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
     let read = |call: &mut Call<'_>| match call.key.string() {
         Ok(string) => Ok(string.unwrap_or_default().to_vec()),
-        Err(_) => Err("ERR The specified keys must contain string values".into()),
+        Err(stop) if stop.is_wrong_type() => Err("ERR The specified keys must contain string values".into()),
+        Err(stop) => Err(stop),
     };
     let (one, other) = (call.on_key(call.args[1], read)?, call.on_key(call.args[2], read)?);
     let (mut wants_length, mut wants_matches, mut with_lengths, mut length_min) = (false, false, false, 0);
