@@ -190,7 +190,7 @@ pub fn type_name(stored: &[u8]) -> &'static str {
 }
 
 /// Whether a stored value is a string, plain or compressed.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn is_string(stored: &[u8]) -> bool {
     !is_typed(stored)
