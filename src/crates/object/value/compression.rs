@@ -46,7 +46,7 @@ fn new_compressor() -> Compressor<'static> {
 pub struct BadFrame;
 
 /// Whether a stored value is a compressed string, with or without receipts.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn is_compressed_string(stored: &[u8]) -> bool {
     compressed_bytes_of(stored).is_some()

@@ -18,6 +18,7 @@
 
 mod anchor;
 mod bulk;
+mod capacity;
 mod checkpoint;
 mod copy;
 mod duplicate;
@@ -135,7 +136,7 @@ impl From<DecodeError> for PageError {
 /// The sizes, in bytes, beyond which nodes are split. They are no part of the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageSizes {
-    /// A page with elements. It holds at least one, however large.
+    /// A page with elements. It holds at least one, however large. A sorted set with large members has larger ones.
     pub leaf: usize,
     /// A page with pointers. A split leaves at least four in each part, however long their separators are.
     pub inner: usize,

@@ -9,20 +9,16 @@ use crate::value::Element;
 use crate::value::collection::HEADER_BYTES;
 
 impl Tree {
-    #[inline]
-    pub(super) fn bytes_max(&self, node: &Node) -> usize {
-        if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }
-    }
-
-    /// Whether a page is at most a quarter full.
+    /// Whether a page is at most a quarter full. A merge logs all its entries, and a removal reserves no room in the log. So the
+    /// larger leaves of long members do not merge sooner.
     #[inline]
     pub(super) fn is_sparse(&self, node: &Node) -> bool {
-        node.packed.len() - HEADER_BYTES <= self.bytes_max(node) / 4 || node.height > 0 && node.last_child() == 0
+        node.packed.len() - HEADER_BYTES <= self.usual_bytes_max(node) / 4 || node.height > 0 && node.last_child() == 0
     }
 
     /// A joined page has room left, so that the next insertion does not split it again.
     fn fit_together(&self, one: &Node, other: &Node) -> bool {
-        one.packed.len() + other.packed.len() - HEADER_BYTES <= self.bytes_max(one) * 3 / 4
+        one.packed.len() + other.packed.len() - HEADER_BYTES <= self.usual_bytes_max(one) * 3 / 4
             || one.height > 0 && one.view().len() + other.view().len() <= FAN_OUT_MIN
     }
 
