@@ -25,6 +25,7 @@ mod headline;
 pub(crate) mod instructions;
 pub(crate) mod load;
 pub(crate) mod machine;
+mod memory_group;
 mod moving;
 mod node;
 mod outage;
@@ -43,11 +44,13 @@ pub(crate) mod server;
 mod streams;
 pub(crate) mod suite;
 pub(crate) mod table;
+mod timeline;
 mod torture;
 mod training;
 mod transactions;
 mod verdict;
 pub(crate) mod wire;
+mod ycsb;
 mod zones;
 
 use crate::{pgo, shell};
@@ -72,22 +75,26 @@ const OUTAGE_SECONDS_QUICK: u32 = 12;
 /// The length of a run with stable membership: about as long as a rebalance.
 const MOVING_SECONDS: u32 = 45;
 const MOVING_SECONDS_QUICK: u32 = 10;
+/// The length of one YCSB workload: long enough for many compactions.
+const YCSB_SECONDS: u32 = 600;
+const YCSB_SECONDS_QUICK: u32 = 3;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Which comparisons; all when none is named
+    /// Which comparisons; all but ycsb, which takes hours, when none is named
     #[arg(value_name = "SUITE", value_parser = clap::builder::PossibleValuesParser::new(SUITES.iter().map(|suite| suite.name)))]
     suites: Vec<String>,
     /// Interleaved rounds of every case
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
-    /// Length of one run [default: 4, with --quick 1; of compaction and backups 60 and 5, of outage 24 and 12, of moving 45 and 10]
+    /// Length of one run [default: 4, with --quick 1; of compaction and backups 60 and 5, of outage 24 and 12, of moving 45 and 10,
+    /// of ycsb 600 and 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: Option<u32>,
     /// Short runs, at most a million keys: for trying out, not for figures
     #[arg(long)]
     quick: bool,
-    /// Size of the data of cold-reads
+    /// Size of the data of cold-reads and ycsb
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     gib: u32,
     /// Load of moving and admission, in per cent of the capacity; the aim is for 50
@@ -129,6 +136,7 @@ impl Arguments {
             turn_seconds: seconds(TURN_SECONDS, TURN_SECONDS_QUICK),
             outage_seconds: seconds(OUTAGE_SECONDS, OUTAGE_SECONDS_QUICK),
             moving_seconds: seconds(MOVING_SECONDS, MOVING_SECONDS_QUICK),
+            ycsb_seconds: seconds(YCSB_SECONDS, YCSB_SECONDS_QUICK),
             quick: self.quick,
             gib: self.gib,
             load: self.load,
@@ -137,10 +145,11 @@ impl Arguments {
 
     /// The command that reproduces a suite. It omits the data and result paths, which are private and irrelevant.
     fn shown(&self, suite: &str) -> String {
-        let Options { rounds, seconds, turn_seconds, outage_seconds, moving_seconds, quick, gib, load } =
+        let Options { rounds, seconds, turn_seconds, outage_seconds, moving_seconds, ycsb_seconds, quick, gib, load } =
             self.options();
         let rest = match suite {
             "cold-reads" if !quick => format!(" --seconds {seconds} --gib {gib}"),
+            ycsb::SUITE => format!(" --seconds {ycsb_seconds} --gib {gib}"),
             "compaction" | "backups" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
             "moving" => format!(" --seconds {moving_seconds} --load {load}"),
@@ -149,14 +158,15 @@ impl Arguments {
             _ => format!(" --seconds {seconds}"),
         };
         let (quick, pgo) = (if quick { " --quick" } else { "" }, if self.pgo { " --pgo" } else { "" });
-        format!("cargo xtask bench {suite} --rounds {rounds}{rest}{quick}{pgo}")
+        let rounds = if suite == ycsb::SUITE { String::new() } else { format!(" --rounds {rounds}") };
+        format!("cargo xtask bench {suite}{rounds}{rest}{quick}{pgo}")
     }
 
     fn is_wanted(&self, suite: &Suite) -> bool {
-        match self.suites.is_empty() {
-            true => !self.update_docs || publish::page_of(suite.name, &shell::root()).is_some(),
-            false => self.suites.iter().any(|name| name == suite.name),
+        if !self.suites.is_empty() {
+            return self.suites.iter().any(|name| name == suite.name);
         }
+        suite.name != ycsb::SUITE && (!self.update_docs || publish::page_of(suite.name, &shell::root()).is_some())
     }
 
     fn programs(&self) -> Result<Programs, String> {
@@ -254,6 +264,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
         machine: Machine::here(context.programs, context.scratch),
         tables: Vec::new(),
         floor: Vec::new(),
+        timelines: Vec::new(),
         notes: Vec::new(),
         verdict: Vec::new(),
         failure: None,
@@ -278,6 +289,10 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Streams => streams::run(context),
             Part::Zones => zones::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),
+            Part::Ycsb => {
+                results.machine.versions = machine::versions_beside_kvrocks(context.programs);
+                ycsb::run(context, &mut results.timelines)
+            }
             Part::Floor { part, bytes } => {
                 let ended = floor::run(context, part, bytes);
                 match ended.and_then(|rows| runner::remove(context.scratch).map(|()| rows)) {
@@ -303,7 +318,8 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
 
 fn store(results: &Results, out: &Path) -> Result<(), String> {
     let json = serde_json::to_string_pretty(results).map_err(|error| format!("results: {error}"))?;
-    for (ending, text) in [("json", json), ("md", table::markdown(results))] {
+    let plots = timeline::plots(results)?.map(|svg| ("svg", svg));
+    for (ending, text) in [("json", json), ("md", table::markdown(results))].into_iter().chain(plots) {
         let path = out.join(format!("{}.{ending}", results.suite));
         std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
     }
@@ -332,7 +348,8 @@ mod tests {
         assert!(two.shown("outage").ends_with("--rounds 3 --seconds 12 --quick"));
         assert!(parse(&["exchange"]).unwrap().shown("exchange").ends_with("exchange --rounds 3"));
         assert!(parse(&["--pgo"]).unwrap().shown("memory").ends_with("--seconds 4 --pgo"));
-        assert!(SUITES.iter().all(|suite| parse(&[]).unwrap().is_wanted(suite)));
+        assert!(SUITES.iter().all(|suite| parse(&[]).unwrap().is_wanted(suite) == (suite.name != ycsb::SUITE)));
+        assert_eq!(parse(&["ycsb"]).unwrap().shown("ycsb"), "cargo xtask bench ycsb --seconds 600 --gib 8");
         assert!(parse(&["no-such"]).is_err() && parse(&["--rounds", "0"]).is_err());
         assert!(parse(&["--update-docs", "--quick"]).is_err() && parse(&["--update-docs", "--pgo"]).is_err());
         assert!(parse(&["--server", "a"]).is_err() && parse(&["--server", "a", "--load-generator", "b"]).is_ok());

@@ -172,7 +172,9 @@ impl Scene {
         let mut setup = setup.clone();
         let place: &str = store.display().to_string().leak();
         let every: &str = format!("{}s", period.as_secs()).leak();
-        setup.flags.extend(["--backup-to", place, "--backup-every", every].iter().chain(flags));
+        setup
+            .flags
+            .extend(["--backup-to", place, "--backup-every", every].iter().chain(flags).map(ToString::to_string));
         let server = Server::start(context.programs, &setup, &data)?;
         let mut scene = Self { server, store, changed_keys: keys(context) / KEYS_PER_CHANGED };
         scene.wait_for_delta()?;

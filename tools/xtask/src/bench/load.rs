@@ -123,7 +123,10 @@ pub(crate) fn preload_with(
     let pipeline = u32::try_from(pipeline).expect("clamped to 64");
     let arguments = |report: &str| {
         let mut words = common(&endpoints, keys);
-        words.extend(strings(&["--workload", "set", "--value-bytes", &value_bytes.to_string()]));
+        if !more.contains(&"--workload") {
+            words.extend(strings(&["--workload", "set"]));
+        }
+        words.extend(strings(&["--value-bytes", &value_bytes.to_string()]));
         words.extend(closed(PRELOAD_CONNECTIONS, pipeline));
         words.extend(strings(more));
         words.extend(strings(&["--preload", "--warm-up", "0ms", "--count", "1", "--quiet", "--json", report]));
@@ -186,7 +189,20 @@ pub(crate) struct Report {
     #[serde(default)]
     pub(crate) operations: BTreeMap<String, Latency>,
     #[serde(default)]
+    pub(crate) seconds: Vec<Second>,
+    #[serde(default)]
     generator: Generator,
+}
+
+/// The replies that arrived in one second of a run.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Second {
+    pub replies: u64,
+    /// In microseconds. With too few replies it is their maximum.
+    pub p999: f64,
+    /// The length of the last second, if the run ended within it.
+    #[serde(default)]
+    pub partial_s: Option<f64>,
 }
 
 /// In microseconds.

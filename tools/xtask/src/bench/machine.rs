@@ -132,6 +132,15 @@ fn versions(programs: &Programs) -> Vec<String> {
     lines
 }
 
+/// The versions of Annulus and Kvrocks.
+pub(crate) fn versions_beside_kvrocks(programs: &Programs) -> Vec<String> {
+    let kvrocks = programs.kvrocks.iter().map(|program| {
+        let line = said(Command::new(program).arg("--version"));
+        format!("Kvrocks {}", line.split_whitespace().nth(2).unwrap_or(UNKNOWN))
+    });
+    std::iter::once(annulus_version(programs)).chain(kvrocks).collect()
+}
+
 /// `Redis server v=7.0.15 sha=…` without what follows the version.
 fn short_version(line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();

@@ -10,7 +10,7 @@ use super::server::Programs;
 use super::suite::Options;
 use super::table::{self, absolute, ratio};
 use super::verdict::median;
-use super::{comparison, headline, peers, transactions};
+use super::{comparison, headline, peers, timeline, transactions, ycsb};
 use crate::shell;
 use std::path::Path;
 
@@ -70,6 +70,9 @@ fn missing_programs(suite: &str, programs: &Programs) -> Vec<&'static str> {
         names.dedup();
         return names;
     }
+    if suite == ycsb::SUITE {
+        return Vec::from_iter(programs.kvrocks.is_none().then_some("kvrocks"));
+    }
     let needed = [
         ("valkey-server", &programs.valkey),
         ("redis-server", &programs.redis),
@@ -89,6 +92,7 @@ pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
         headline::SUITE => (comparison::details(results)?, Some(headline::front_page(results)?)),
         peers::SUITE => (comparison::details(results)?, None),
         transactions::SUITE => (beside_first(results).ok_or("a server was not measured")?, None),
+        ycsb::SUITE => (ycsb::report::details(results)?, None),
         _ => (summary(results), None),
     };
     let page = page_of(suite, root).ok_or("no page has the suite's markers")?;
@@ -97,6 +101,9 @@ pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
         // Without the empty lines, Markdown can take a marker for a part of the text beside it.
         files.push((FRONT_PAGE.into(), updated(&root.join(FRONT_PAGE), suite, &format!("\n{text}\n"))?));
         files.push((chart_path(results), chart.svg()?));
+    }
+    if let Some(plots) = timeline::plots(results)? {
+        files.push((chart_path(results), plots));
     }
     for (name, text) in files {
         let path = root.join(&name);

@@ -28,6 +28,7 @@ pub(crate) enum Metric {
     DeviceWriteAmplification,
     SpaceMean,
     SpaceMax,
+    SpaceAtEnd,
     CompactedMib,
     BackgroundShare,
     SlowWaitsPercent,
@@ -80,6 +81,7 @@ impl Metric {
             Metric::DeviceWriteAmplification => "process wrote per byte",
             Metric::SpaceMean => "disk space per live byte, mean",
             Metric::SpaceMax => "largest",
+            Metric::SpaceAtEnd => "disk space per live byte",
             Metric::CompactedMib => "compacted",
             Metric::BackgroundShare => "background share",
             Metric::SlowWaitsPercent => "local waits above target",
@@ -129,6 +131,7 @@ impl Metric {
             | Metric::DeviceWriteAmplification
             | Metric::SpaceMean
             | Metric::SpaceMax
+            | Metric::SpaceAtEnd
             | Metric::Acknowledged
             | Metric::Lost
             | Metric::Errors
@@ -220,6 +223,17 @@ pub(crate) struct FloorRow {
     pub figures: Vec<(String, f64)>,
 }
 
+/// The course of one run, for plots.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct Timeline {
+    pub case: String,
+    pub contestant: String,
+    /// The replies of each second.
+    pub throughput: Vec<u64>,
+    /// The p99.9 of each second, in microseconds.
+    pub p999_us: Vec<f64>,
+}
+
 /// One suite, complete.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Results {
@@ -235,6 +249,7 @@ pub(crate) struct Results {
     pub tables: Vec<Table>,
     /// The hardware baselines.
     pub floor: Vec<FloorRow>,
+    pub timelines: Vec<Timeline>,
     pub notes: Vec<String>,
     /// Each target, and whether it was met.
     pub verdict: Vec<String>,
@@ -270,6 +285,7 @@ pub(crate) fn example(suite: &str, versions: &[&str], runs: Vec<Run>) -> Results
         machine,
         tables: vec![table],
         floor: vec![],
+        timelines: vec![],
         notes: vec![],
         verdict: vec![],
         failure: None,

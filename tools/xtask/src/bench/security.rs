@@ -23,7 +23,9 @@ const LINK_CPU_MAX: f64 = 1.1;
 /// The same server with TLS, under a load that uses it.
 pub(crate) fn with_tls(mut setup: Setup) -> Setup {
     let mode = if setup.product == Product::Annulus { ["--tls", "allowed"] } else { ["--tls-auth-clients", "no"] };
-    setup.flags.extend(mode.into_iter().chain(["--tls-cert-file", CERTIFICATE, "--tls-key-file", KEY]));
+    setup
+        .flags
+        .extend(mode.into_iter().chain(["--tls-cert-file", CERTIFICATE, "--tls-key-file", KEY]).map(String::from));
     setup.under(&["--cacert", AUTHORITY])
 }
 

@@ -34,6 +34,8 @@ pub(crate) enum Product {
     Annulus,
     Redis,
     Valkey,
+    /// Only as a single server.
+    Kvrocks,
 }
 
 /// How one contestant is started.
@@ -41,7 +43,7 @@ pub(crate) enum Product {
 pub(crate) struct Setup {
     pub name: &'static str,
     pub product: Product,
-    pub flags: Vec<&'static str>,
+    pub flags: Vec<String>,
     /// A node's cores; with more than one it also gets the second CPU.
     pub cores: &'static str,
     /// The number of replicas: 1, or `COPIES`.
@@ -57,11 +59,11 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn new(name: &'static str, product: Product, flags: &[&'static str]) -> Setup {
+    pub(crate) fn new(name: &'static str, product: Product, flags: &[&str]) -> Setup {
         Setup {
             name,
             product,
-            flags: flags.to_vec(),
+            flags: flags.iter().map(ToString::to_string).collect(),
             cores: "1",
             copies: 1,
             spares: 0,
@@ -103,7 +105,7 @@ impl Setup {
 
     /// The port of the load, given that of plain connections. Redis and Valkey serve TLS on a port of its own.
     fn load_port(&self, port: u16) -> u16 {
-        port + u16::from(self.product != Product::Annulus && self.flags.contains(&"--tls-cert-file"))
+        port + u16::from(self.product != Product::Annulus && self.flags.iter().any(|it| it == "--tls-cert-file"))
     }
 
     /// The arguments of server `number`.
@@ -114,10 +116,11 @@ impl Setup {
             Product::Redis | Product::Valkey => {
                 &["--dir", data, "--port", &ports[number], "--bind", "127.0.0.1", "--save", ""]
             }
+            Product::Kvrocks => &["--dir", data, "--port", &ports[number], "--bind", "127.0.0.1"],
         };
         let is_silent = self.product == Product::Annulus && !self.tells_metrics;
         let http: &[&str] = if is_silent { &["--http", "off"] } else { &[] };
-        let words = own.iter().chain(http).chain(&self.flags).map(|word| (*word).to_string());
+        let words = own.iter().chain(http).map(|word| (*word).to_string()).chain(self.flags.iter().cloned());
         words.chain(self.companions(data, ports, number)).collect()
     }
 
@@ -136,6 +139,7 @@ impl Setup {
             // By default, a primary waits five seconds before it sends its data to a new replica.
             (Product::Redis | Product::Valkey, 0) => &["--repl-diskless-sync-delay", "0"],
             (Product::Redis | Product::Valkey, _) => &["--replicaof", "127.0.0.1", first],
+            (Product::Kvrocks, _) => unreachable!("no suite replicates Kvrocks"),
         };
         words.iter().map(|word| (*word).to_string()).collect()
     }
@@ -146,6 +150,7 @@ impl Setup {
             Product::Annulus => "annulus",
             Product::Redis => "redis-server",
             Product::Valkey => "valkey-server",
+            Product::Kvrocks => "kvrocks",
         };
         let quoted = |word: String| if word.is_empty() { "''".into() } else { word };
         let ports: Vec<String> = match self.copies {
@@ -167,6 +172,7 @@ pub(crate) struct Programs {
     pub load: PathBuf,
     pub redis: Option<PathBuf>,
     pub valkey: Option<PathBuf>,
+    pub kvrocks: Option<PathBuf>,
     pub benchmark: Option<PathBuf>,
     /// The search for free ports begins here.
     pub first_port: u16,
@@ -183,6 +189,7 @@ impl Programs {
             Product::Annulus => Some(&self.annulus),
             Product::Redis => self.redis.as_deref(),
             Product::Valkey => self.valkey.as_deref(),
+            Product::Kvrocks => self.kvrocks.as_deref(),
         }
     }
 
@@ -201,6 +208,7 @@ impl Programs {
             load,
             redis: None,
             valkey: None,
+            kvrocks: None,
             benchmark: None,
             first_port,
             server_cpu,
@@ -224,7 +232,9 @@ impl Programs {
             None
         };
         let benchmark = on_path(redis_benchmark::PROGRAM);
-        Programs { redis: on_path("redis-server"), valkey: on_path("valkey-server"), benchmark, ..self }
+        // Only one suite needs Kvrocks, and reports its absence.
+        let kvrocks = shell::exists("kvrocks").then(|| PathBuf::from("kvrocks"));
+        Programs { redis: on_path("redis-server"), valkey: on_path("valkey-server"), kvrocks, benchmark, ..self }
     }
 }
 
@@ -242,9 +252,15 @@ impl Server {
     /// Starts the server on a data directory, and waits until it replies to PING and writes reach all replicas.
     pub(crate) fn start(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let mut server = Server::spawn(programs, setup, data)?;
+        server.wait_until_serving(setup)?;
+        Ok(server)
+    }
+
+    /// The wait of [`Server::start`].
+    pub(crate) fn wait_until_serving(&mut self, setup: &Setup) -> Result<(), String> {
         let is_ok = |port, words: &[&str], wanted| wire::ask(port, words, ANSWER).is_ok_and(|reply| reply == wanted);
-        server.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
-        if server.is_unoptimised() {
+        self.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
+        if self.is_unoptimised() {
             return Err(format!("{} was built without optimisation; measure a release build", setup.name));
         }
         if setup.copies > 1 {
@@ -252,12 +268,12 @@ impl Server {
             let says_safe = |status: String| copies::values(&status, "text").any(|text| text.starts_with("SAFE."));
             let is_safe = |port| wire::ask(port, &["DYN.ADMIN", "STATUS"], ANSWER).is_ok_and(says_safe);
             let others = (setup.copies - 1).to_string();
-            server.wait_until(START, |port| match setup.product {
+            self.wait_until(START, |port| match setup.product {
                 Product::Annulus => ports(port, setup.copies).all(is_safe),
-                Product::Redis | Product::Valkey => is_ok(port, &["WAIT", &others, "100"], &others),
+                Product::Redis | Product::Valkey | Product::Kvrocks => is_ok(port, &["WAIT", &others, "100"], &others),
             })?;
         }
-        Ok(server)
+        Ok(())
     }
 
     /// Starts the processes without waiting for them to serve.
@@ -337,7 +353,7 @@ impl Server {
     }
 
     /// Ids of the processes that run.
-    fn ids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
         self.nodes.iter().filter_map(Node::id)
     }
 

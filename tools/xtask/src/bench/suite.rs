@@ -27,6 +27,7 @@ use super::server::{Product, Setup};
 use super::streams;
 use super::transactions;
 use super::verdict;
+use super::ycsb;
 use super::zones;
 
 /// The default workload.
@@ -58,8 +59,10 @@ pub(crate) struct Options {
     pub outage_seconds: u32,
     /// The length of one run with stable membership.
     pub moving_seconds: u32,
+    /// The length of one YCSB workload.
+    pub ycsb_seconds: u32,
     pub quick: bool,
-    /// The data size of `cold-reads`.
+    /// The data size of `cold-reads` and `ycsb`.
     pub gib: u32,
     /// The load during a rebalance, in percent of capacity.
     pub load: u32,
@@ -100,6 +103,7 @@ pub(crate) enum Part {
     Streams,
     Zones,
     Exchange(Exchange),
+    Ycsb,
 }
 
 impl Part {
@@ -119,6 +123,7 @@ impl Part {
             Part::Moving(plan) => (true, Some(plan.seconds)),
             Part::BackupLatency(_) => (true, Some(options.turn_seconds)),
             Part::BackupCost(_) | Part::Copying | Part::Exchange(_) => (true, None),
+            Part::Ycsb => (false, Some(options.ycsb_seconds)),
         }
     }
 }
@@ -250,6 +255,10 @@ pub(crate) const SUITES: &[Suite] = &[
     Suite {
         verdict: verdict::cold_reads,
         ..suite("cold-reads", "Random GETs of much more data than there is cache", cold_reads)
+    },
+    Suite {
+        verdict: ycsb::report::verdict,
+        ..suite(ycsb::SUITE, "Beside Kvrocks: YCSB A to F on data of ten times the memory limit", |_| vec![Part::Ycsb])
     },
     Suite {
         verdict: cluster::verdict,
@@ -572,6 +581,7 @@ mod tests {
             turn_seconds: 60,
             outage_seconds: 24,
             moving_seconds: 90,
+            ycsb_seconds: 600,
             quick,
             gib: 8,
             load: 50,

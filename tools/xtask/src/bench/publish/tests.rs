@@ -40,6 +40,7 @@ fn the_front_page_needs_five_rounds_of_five_seconds_and_all_peers() {
         load: "annulus-load".into(),
         redis: None,
         valkey: None,
+        kvrocks: None,
         benchmark: None,
         first_port: 0,
         server_cpu: 0,
