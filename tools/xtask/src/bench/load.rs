@@ -17,9 +17,9 @@ const CONNECTIONS: u32 = 50;
 pub(crate) const WARM_UP_MS: u32 = 300;
 /// Added to a run's expected length to give its timeout.
 const GRACE: Duration = Duration::from_secs(60);
-/// The preload's minimum timeout, and the rate assumed for longer ones.
+/// The preload's minimum timeout, and the rate assumed for longer ones. A sorted set that exceeds the memory is the slowest.
 const PRELOAD: Duration = Duration::from_secs(600);
-const PRELOAD_BYTES_PER_SECOND: u64 = 8 << 20;
+const PRELOAD_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The approximate size of a key and its record header.
 const RECORD_BYTES: u64 = 96;
 /// The lowest expected rate, for the timeout of a run with a request count.
