@@ -84,7 +84,7 @@ pub(crate) struct Arguments {
     /// Which comparisons; all but ycsb, which takes hours, when none is named
     #[arg(value_name = "SUITE", value_parser = clap::builder::PossibleValuesParser::new(SUITES.iter().map(|suite| suite.name)))]
     suites: Vec<String>,
-    /// Interleaved rounds of every case
+    /// Interleaved rounds of every case; ycsb always has one
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
     /// Length of one run [default: 4, with --quick 1; of compaction and backups 60 and 5, of outage 24 and 12, of moving 45 and 10,

@@ -5,6 +5,7 @@
 //! Invariant: a fact that cannot be determined is reported as unknown.
 
 use super::counters::Disk;
+use super::quorum::store::version_number;
 use super::server::Programs;
 use crate::shell;
 use serde::Serialize;
@@ -136,7 +137,7 @@ fn versions(programs: &Programs) -> Vec<String> {
 pub(crate) fn versions_beside_kvrocks(programs: &Programs) -> Vec<String> {
     let kvrocks = programs.kvrocks.iter().map(|program| {
         let line = said(Command::new(program).arg("--version"));
-        format!("Kvrocks {}", line.split_whitespace().nth(2).unwrap_or(UNKNOWN))
+        format!("Kvrocks {}", version_number(&line).unwrap_or(UNKNOWN))
     });
     std::iter::once(annulus_version(programs)).chain(kvrocks).collect()
 }

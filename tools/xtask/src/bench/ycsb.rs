@@ -22,7 +22,7 @@ const VALUE_BYTES: u64 = 1000;
 const RECORD_BYTES: u64 = 16 + VALUE_BYTES;
 const DATA_PER_MEMORY: u64 = 10;
 const DATA_BYTES_QUICK: u64 = 256 << 20;
-/// Kvrocks does not run in much less.
+/// The least `memory-limit`. Only a quick run may have less than ten times as much data.
 const MEMORY_BYTES_MIN: u64 = 256 << 20;
 
 /// One of YCSB's core workloads.
@@ -89,11 +89,31 @@ pub(crate) fn run(context: &Context, timelines: &mut Vec<Timeline>) -> (Table, R
         notes: runner::not_measured(context, &setups),
     };
     println!("\n{}", table.title);
+    if let Err(why) = check_size(context.options) {
+        return (table, Err(why));
+    }
     let result = DATA_SETS.iter().try_for_each(|workloads| {
         let result = run_on_new_stores(context, workloads, &mut table, timelines);
         result.and(runner::remove(context.scratch))
     });
+    let result = result.and_then(|()| check_errors(&table.runs));
     (table, result)
+}
+
+fn check_size(options: &Options) -> Result<(), String> {
+    let gib_min = (DATA_PER_MEMORY * MEMORY_BYTES_MIN).div_ceil(1 << 30);
+    if options.quick || u64::from(options.gib) >= gib_min {
+        return Ok(());
+    }
+    Err(format!("the data would not be ten times the memory limit: use --gib {gib_min} or more"))
+}
+
+/// A store that refuses requests has not done the same work as the other.
+fn check_errors(runs: &[Run]) -> Result<(), String> {
+    match runs.iter().find(|run| run.values[&Metric::Errors] > 0.0) {
+        Some(run) => Err(format!("{} failed requests of workload {}", run.contestant, run.case)),
+        None => Ok(()),
+    }
 }
 
 fn run_on_new_stores(
@@ -159,5 +179,20 @@ mod tests {
         let sizes = Sizes::of(&Options { gib: 5, ..Options::default() });
         assert_eq!((sizes.memory_mib, sizes.cgroup_mib()), (512, 640));
         assert_eq!((sizes.records * RECORD_BYTES).div_ceil(1 << 20), 5120);
+        assert!(check_size(&Options { gib: 2, ..Options::default() }).unwrap_err().contains("--gib 3"));
+        assert_eq!(check_size(&Options { gib: 3, ..Options::default() }), Ok(()));
+    }
+
+    #[test]
+    fn a_failed_request_fails_the_suite() {
+        let run = |errors| Run {
+            case: "D".into(),
+            contestant: "Annulus".into(),
+            round: 1,
+            values: [(Metric::Errors, errors)].into(),
+            remarks: Vec::new(),
+        };
+        assert_eq!(check_errors(&[run(0.0)]), Ok(()));
+        assert_eq!(check_errors(&[run(0.0), run(1.0)]), Err("Annulus failed requests of workload D".into()));
     }
 }

@@ -214,7 +214,7 @@ pub(crate) fn versions(programs: &Programs) -> Vec<String> {
 }
 
 /// The first number with a dot in the output of `--version`.
-fn version_number(text: &str) -> Option<&str> {
+pub(crate) fn version_number(text: &str) -> Option<&str> {
     text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').find(|number| number.contains('.'))
 }
 
