@@ -12,7 +12,7 @@ use hyper::{Method, StatusCode};
 use super::response::{self, Response};
 use super::server::{HttpConnection, HttpServer, Request, Site};
 use crate::node::Phase;
-use crate::node::telemetry::metrics::{self, Metric, NodeMetrics};
+use crate::node::telemetry::metrics::{self, AddedMetric, Metric, NodeMetrics};
 
 /// A core whose event loop has stalled for this long fails the liveness check.
 pub const SILENCE_MAX_MS: u64 = 5000;
@@ -61,7 +61,7 @@ pub(super) fn ready(status: &dyn Status) -> Result<(), String> {
         Phase::Ready if status.is_drained() => return Err("draining".to_owned()),
         Phase::Ready => live(status)?,
     }
-    let hung = status.metrics().cores().iter().position(|core| core.get(Metric::DiskHangs) > 0);
+    let hung = status.metrics().cores().iter().position(|core| core.get(AddedMetric::DiskHangs) > 0);
     hung.map_or(Ok(()), |core| Err(format!("the disk hangs: a write of core {core} does not end")))?;
     let read_only = status.metrics().cores().iter().position(|core| core.get(Metric::ReadOnly) > 0);
     read_only.map_or(Ok(()), |core| Err(format!("read-only: core {core} refuses writes")))?;

@@ -2,7 +2,7 @@
 
 use super::core::Core;
 use crate::limits;
-use crate::node::telemetry::metrics::Metric;
+use crate::node::telemetry::metrics::AddedMetric;
 
 /// The disk hangs when one write of the log has been in flight for 5 s. Ticks are counted, so a stall of the core is no hang.
 const HANGING_TICKS: u128 = 5000 / limits::TICK.as_millis();
@@ -20,10 +20,10 @@ impl DiskWatch {
         self.ticks = if write.is_some() && write == self.write { self.ticks + 1 } else { 0 };
         self.write = write;
         let hangs = self.ticks >= HANGING_TICKS;
-        if hangs == (core.counts.get(Metric::DiskHangs) > 0) {
+        if hangs == (core.counts.get(AddedMetric::DiskHangs) > 0) {
             return;
         }
-        core.counts.set(Metric::DiskHangs, hangs.into());
+        core.counts.set(AddedMetric::DiskHangs, hangs.into());
         let directory = core.node.config.data.display();
         if hangs {
             tracing::error!(core = core.number, %directory, "the disk hangs: a write has not ended for 5 s");

@@ -7,7 +7,7 @@ use super::core::Core;
 use super::execution::Execution;
 use super::links::Links;
 use crate::node::shared::control_inbox::ControlSender;
-use crate::node::telemetry::metrics::{Metric, replication};
+use crate::node::telemetry::metrics::{AddedMetric, Metric, replication};
 use crate::node::view::health::CoreCondition;
 
 /// Publishes this core's metrics and health to the rest of the node.
@@ -19,10 +19,10 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     let counts = &statistics.counts;
     let view = core.node.view.get();
     let on_probation = execution.replication.on_probation();
+    core.counts.set(AddedMetric::CompressionPlainBytes, core.collections.compression.plain_bytes);
+    core.counts.set(AddedMetric::CompressionStoredBytes, core.collections.compression.stored_bytes);
     let figures = [
         (Metric::AdmissionWindow, if core.cluster.is_standalone() { 0 } else { execution.window_size() as u64 }),
-        (Metric::CompressionPlainBytes, core.collections.compression.plain_bytes),
-        (Metric::CompressionStoredBytes, core.collections.compression.stored_bytes),
         (Metric::KeyHits, core.hits),
         (Metric::KeyMisses, core.misses),
         (Metric::KeysExpired, counts.expired),
@@ -104,7 +104,7 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
         hints_for: engine.hint_targets().filter_map(|(target, _)| NodeId::checked(target)).collect(),
         on_probation,
         is_saturated: core.is_saturated,
-        disk_hangs: core.counts.get(Metric::DiskHangs) > 0,
+        disk_hangs: core.counts.get(AddedMetric::DiskHangs) > 0,
         has_finished: core.has_finished,
         round_trip_us: core.round_trip_us,
     };

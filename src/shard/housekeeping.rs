@@ -13,7 +13,7 @@ use crate::limits;
 use crate::node::Phase;
 use crate::node::shared::control_inbox::ControlSender;
 use crate::node::telemetry::logging;
-use crate::node::telemetry::metrics::Metric;
+use crate::node::telemetry::metrics::{AddedMetric, Metric};
 use crate::node::view::health::TreeHealth;
 
 /// The phase of a core's graceful shutdown.
@@ -91,8 +91,10 @@ impl<D: Disk> Shard<D> {
             self.clients.close_idle(&mut self.core);
             if self.core.number == 0 {
                 self.core.node.metrics.look();
-                self.core.counts.set(Metric::LogLinesDropped, logging::dropped_lines());
-                self.core.counts.set(Metric::IoWindowBytes, self.core.node.io_window_bytes.load(Ordering::Relaxed));
+                self.core.counts.set(AddedMetric::LogLinesDropped, logging::dropped_lines());
+                self.core
+                    .counts
+                    .set(AddedMetric::IoWindowBytes, self.core.node.io_window_bytes.load(Ordering::Relaxed));
             }
             self.tick_waiters();
             self.report_skew();
@@ -207,8 +209,7 @@ impl<D: Disk> Shard<D> {
         let node = &self.core.node;
         let counts = &mut self.core.counts;
         let engine = self.execution.engine();
-        let published = &node.metrics.cores()[usize::from(self.core.number)];
-        published.publish_backup_memory(engine.view_bytes() + engine.change_list_bytes());
+        counts.set(AddedMetric::BackupMemoryBytes, (engine.view_bytes() + engine.change_list_bytes()) as u64);
         if self.core.number == 0 && node.config.backup.target.is_some() {
             let uptime_s = self.core.now.unix_ms.saturating_sub(node.started_ms) / 1000;
             counts.set(Metric::BackupAgeSeconds, node.backups.age_s(self.core.now.unix_ms).unwrap_or(uptime_s));

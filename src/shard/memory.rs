@@ -5,7 +5,7 @@ use annulus_engine::Disk;
 use super::Shard;
 use super::core::reservations::REPLY_COPIES;
 use super::execution::cache_loan;
-use crate::node::telemetry::metrics::Metric;
+use crate::node::telemetry::metrics::{AddedMetric, Metric};
 
 impl<D: Disk> Shard<D> {
     /// Runs at each tick, and when long requests arrive faster than that.
@@ -13,7 +13,7 @@ impl<D: Disk> Shard<D> {
         let Self { core, clients, routing, execution, event_ids, .. } = self;
         event_ids.age(core.now_us());
         let cache_loans = cache_loan::on_tick(core, execution);
-        core.counts.set(Metric::CacheSuspensions, cache_loans);
+        core.counts.set(AddedMetric::CacheSuspensions, cache_loans);
         let cores = usize::from(core.map.cores());
         clients.note_input_counted();
         let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;

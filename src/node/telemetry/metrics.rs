@@ -27,9 +27,9 @@ pub use rates::{Counted, Rates};
 pub use replication::{REPLICATION_METRICS, figures};
 use requests::PublishedDurations;
 pub(crate) use requests::RequestDurations;
-pub use table::{Family, Kind, METRICS, Metric};
+pub use table::{ADDED_METRICS, AddedMetric, Family, Kind, METRICS, Metric, MetricIndex};
 
-/// Number of metrics.
+/// The number of variants of [`Metric`].
 pub const METRIC_COUNT: usize = METRICS.len();
 /// Number of command families.
 pub const FAMILY_COUNT: usize = Family::ALL.len();
@@ -54,7 +54,7 @@ pub struct NodeMetrics {
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct CoreMetrics {
-    values: [AtomicU64; METRIC_COUNT],
+    values: [AtomicU64; MetricIndex::COUNT],
     /// The last watchdog beat, in milliseconds since the node started, plus one; 0 for none.
     last_turn: AtomicU64,
     /// The keys for which clients wait, and those whose deletion would end a wait. They are published at once.
@@ -63,16 +63,14 @@ pub struct CoreMetrics {
     requests: PublishedDurations,
     /// The CPU time of the core's thread, in microseconds.
     busy_us: AtomicU64,
-    /// The memory that the core keeps for cuts. [`Metric`] is released, and cannot grow.
-    backup_memory_bytes: AtomicU64,
     /// The values at the last CONFIG RESETSTAT. INFO subtracts them; exported counters are never reset.
-    forgotten: [AtomicU64; METRIC_COUNT],
+    forgotten: [AtomicU64; MetricIndex::COUNT],
 }
 
 /// One core's own numbers, not shared.
 #[derive(Debug, Clone)]
 pub struct CoreCounts {
-    values: [u64; METRIC_COUNT],
+    values: [u64; MetricIndex::COUNT],
     latencies: [HistogramSnapshot; FAMILY_COUNT],
     /// The durations of its clients' requests, from arrival to the ready reply.
     pub(crate) requests: RequestDurations,
@@ -119,15 +117,15 @@ impl NodeMetrics {
     }
 
     /// The sum of a metric over all cores.
-    pub fn sum(&self, metric: Metric) -> u64 {
+    pub fn sum(&self, metric: impl Into<MetricIndex>) -> u64 {
+        let metric = metric.into();
         self.cores.iter().map(|core| core.get(metric)).fold(0, u64::saturating_add)
     }
 
     /// The sum of a counter over all cores, since CONFIG RESETSTAT.
-    pub fn sum_anew(&self, metric: Metric) -> u64 {
-        let of = |core: &CoreMetrics| {
-            core.get(metric).saturating_sub(core.forgotten[metric as usize].load(Ordering::Relaxed))
-        };
+    pub fn sum_anew(&self, metric: impl Into<MetricIndex>) -> u64 {
+        let metric = metric.into();
+        let of = |core: &CoreMetrics| core.get(metric).saturating_sub(core.forgotten[metric.0].load(Ordering::Relaxed));
         self.cores.iter().map(of).fold(0, u64::saturating_add)
     }
 
@@ -173,20 +171,19 @@ impl CoreMetrics {
 
     fn new() -> Self {
         Self {
-            values: [const { AtomicU64::new(0) }; METRIC_COUNT],
+            values: [const { AtomicU64::new(0) }; MetricIndex::COUNT],
             last_turn: AtomicU64::new(0),
             blocking_keys: Default::default(),
             latencies: std::array::from_fn(|_| Histogram::new()),
             requests: PublishedDurations::new(),
             busy_us: AtomicU64::new(0),
-            backup_memory_bytes: AtomicU64::new(0),
-            forgotten: [const { AtomicU64::new(0) }; METRIC_COUNT],
+            forgotten: [const { AtomicU64::new(0) }; MetricIndex::COUNT],
         }
     }
 
     /// The published value of a metric.
-    pub fn get(&self, metric: Metric) -> u64 {
-        self.values[metric as usize].load(Ordering::Relaxed)
+    pub fn get(&self, metric: impl Into<MetricIndex>) -> u64 {
+        self.values[metric.into().0].load(Ordering::Relaxed)
     }
 
     /// This core's part of [`NodeMetrics::used_bytes`].
@@ -213,11 +210,6 @@ impl CoreMetrics {
         self.requests.write(&counts.requests);
     }
 
-    /// Publishes the memory of the core's views and lists of changes. Only the owning core may call this.
-    pub(crate) fn publish_backup_memory(&self, bytes: usize) {
-        self.backup_memory_bytes.store(bytes as u64, Ordering::Relaxed);
-    }
-
     /// Publishes the CPU time of the core's thread. Only the owning core may call this.
     pub(crate) fn publish_busy(&self, cpu_time: Duration) {
         self.busy_us.store(u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -228,7 +220,7 @@ impl CoreCounts {
     /// Creates zeroed counts.
     pub fn new() -> Self {
         Self {
-            values: [0; METRIC_COUNT],
+            values: [0; MetricIndex::COUNT],
             latencies: [const { HistogramSnapshot::EMPTY }; FAMILY_COUNT],
             requests: RequestDurations::EMPTY,
         }
@@ -236,20 +228,20 @@ impl CoreCounts {
 
     /// Counts `more`.
     #[inline]
-    pub fn add(&mut self, metric: Metric, more: u64) {
-        let value = &mut self.values[metric as usize];
+    pub fn add(&mut self, metric: impl Into<MetricIndex>, more: u64) {
+        let value = &mut self.values[metric.into().0];
         *value = value.wrapping_add(more);
     }
 
     /// Sets a gauge, or a counter that another component maintains.
     #[inline]
-    pub fn set(&mut self, metric: Metric, value: u64) {
-        self.values[metric as usize] = value;
+    pub fn set(&mut self, metric: impl Into<MetricIndex>, value: u64) {
+        self.values[metric.into().0] = value;
     }
 
     /// A metric's current value.
-    pub fn get(&self, metric: Metric) -> u64 {
-        self.values[metric as usize]
+    pub fn get(&self, metric: impl Into<MetricIndex>) -> u64 {
+        self.values[metric.into().0]
     }
 
     /// Counts one command of `family` that took so long.

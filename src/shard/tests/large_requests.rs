@@ -3,7 +3,7 @@
 use super::*;
 use crate::node::shared::memory_budget::Reservation;
 use crate::node::shared::request_budget::RequestReservation;
-use crate::node::telemetry::metrics::Metric;
+use crate::node::telemetry::metrics::{AddedMetric, Metric};
 use crate::shard::clients::session::Blocked;
 use crate::shard::routing::dispatch::Dispatch;
 
@@ -132,7 +132,7 @@ fn a_request_beyond_its_budget_borrows_the_memory_of_the_caches_for_a_time() {
     assert_eq!([disk_reads(&mut cluster), disk_reads(&mut cluster)], [1, 1]);
     cluster.turns(0, 1500);
     assert_eq!([disk_reads(&mut cluster), disk_reads(&mut cluster)], [1, 0]);
-    assert_eq!(cluster.cores[0].shard.core.counts.get(Metric::CacheSuspensions), 1);
+    assert_eq!(cluster.cores[0].shard.core.counts.get(AddedMetric::CacheSuspensions), 1);
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub enum Promise {
     Assertions,
     /// The replies of whole nodes keep the consistency guarantees.
     History,
-    /// Stopping a node that the status allows to stop refuses no command.
+    /// A stop that the status allows, a join, a leave and one broken link refuse no command.
     Status,
     /// While two zones answer in time, an acknowledged write is stored in two zones.
     TwoZones,
@@ -89,8 +89,6 @@ pub enum Promise {
     Ranges,
     /// The members' replication factors differ by at most one.
     Steps,
-    /// A clean stop, a join, a leave and one broken link cause no error.
-    Maintenance,
 }
 
 impl Promise {
@@ -134,7 +132,7 @@ impl Promise {
             Promise::Dots => "I4: a dot is issued once, above all that it has seen",
             Promise::Assertions => "the product's own assertions hold",
             Promise::History => "the clients' history is legal",
-            Promise::Status => "the status line is true",
+            Promise::Status => "the status line is true, and maintenance refuses no command",
             Promise::Eviction => "a cache keeps its limit, and returns no replaced value",
             Promise::Collections => "a collection loses no element, and repeats none",
             Promise::TwoZones => "an acknowledged write is in two zones",
@@ -144,7 +142,6 @@ impl Promise {
             Promise::LastWriter => "the last writer wins on every replica",
             Promise::Ranges => "a range has exactly the keys that exist",
             Promise::Steps => "N1: the replication factor changes by one at a time",
-            Promise::Maintenance => "no client notices maintenance",
             Promise::Ends => "what has ended leaves by itself",
             Promise::Claims => "of any two Paxos writes one has seen the other",
             Promise::Rot => "I8: damaged bytes are neither returned nor replicated",

@@ -13,7 +13,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::histogram::bucket_upper_us;
-use super::{Family, Kind, METRICS, NodeMetrics};
+use super::table::Row;
+use super::{ADDED_METRICS, Family, Kind, METRICS, MetricIndex, NodeMetrics};
 use crate::node::telemetry::keyspaces::KEYSPACE_METRICS;
 
 /// Content type of [`render`]'s text.
@@ -35,14 +36,11 @@ pub fn render(metrics: &Arc<NodeMetrics>) -> String {
 
 impl Collector for Exporter {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        for row in METRICS {
-            let values: Vec<u64> = self.metrics.cores().iter().map(|core| core.get(row.metric)).collect();
-            encode_cores(&mut encoder, row.name, row.help, row.kind, &values)?;
-        }
+        self.encode_rows(&mut encoder, METRICS)?;
+        self.encode_rows(&mut encoder, ADDED_METRICS)?;
         let silence: Vec<u64> = self.metrics.silence_ms().collect();
         let help = "Milliseconds since the core's loop last turned";
         encode_cores(&mut encoder, "last_turn_ms", help, Kind::Gauge, &silence)?;
-        self.encode_backup_memory(&mut encoder)?;
         self.encode_busy(&mut encoder)?;
         self.encode_requests(&mut encoder)?;
         self.encode_commands(&mut encoder)?;
@@ -51,6 +49,18 @@ impl Collector for Exporter {
 }
 
 impl Exporter {
+    fn encode_rows<M: Copy + Into<MetricIndex>>(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        rows: &[Row<M>],
+    ) -> Result<(), fmt::Error> {
+        for row in rows {
+            let values: Vec<u64> = self.metrics.cores().iter().map(|core| core.get(row.metric)).collect();
+            encode_cores(encoder, row.name, row.help, row.kind, &values)?;
+        }
+        Ok(())
+    }
+
     fn encode_keyspaces(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let totals = self.metrics.keyspaces.read();
         for row in &KEYSPACE_METRICS {
@@ -62,13 +72,6 @@ impl Exporter {
             }
         }
         Ok(())
-    }
-
-    fn encode_backup_memory(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let cores = self.metrics.cores().iter();
-        let bytes: Vec<u64> = cores.map(|core| core.backup_memory_bytes.load(Ordering::Relaxed)).collect();
-        let help = "Memory of the old states and the lists of changed keys that backups and exports need";
-        encode_cores(encoder, "backup_memory_bytes", help, Kind::Gauge, &bytes)
     }
 
     fn encode_busy(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {

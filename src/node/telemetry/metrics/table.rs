@@ -11,9 +11,9 @@ pub enum Kind {
 
 /// One row of the table.
 #[derive(Debug, Clone, Copy)]
-pub struct Row {
+pub struct Row<M = Metric> {
     /// The metric.
-    pub metric: Metric,
+    pub metric: M,
     /// Exported name without `annulus_` in front and `_total` behind; the unit is its last word.
     pub name: &'static str,
     /// Counter or gauge.
@@ -23,22 +23,24 @@ pub struct Row {
 }
 
 macro_rules! metrics {
-    ($($kind:ident $metric:ident $name:literal $help:literal;)*) => {
-        /// Every metric of a core.
+    ($(#[$attribute:meta])* enum $enum:ident, $table:ident: $($kind:ident $metric:ident $name:literal $help:literal;)*) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(usize)]
-        pub enum Metric {
+        pub enum $enum {
             $(#[doc = $help] $metric,)*
         }
 
-        /// Every metric, in the order of [`Metric`].
-        pub const METRICS: &[Row] = &[
-            $(Row { metric: Metric::$metric, name: $name, kind: Kind::$kind, help: $help },)*
+        #[doc = concat!("The row of each [`", stringify!($enum), "`], in its order.")]
+        pub const $table: &[Row<$enum>] = &[
+            $(Row { metric: $enum::$metric, name: $name, kind: Kind::$kind, help: $help },)*
         ];
     };
 }
 
 metrics! {
+    /// The metrics of a core as of version 0.3.0. Programs may match on all of them, so later ones are an [`AddedMetric`].
+    enum Metric, METRICS:
     Gauge ConnectionsOpen "connections_open" "Client connections that are open";
     Gauge ConnectionsLimit "connections_limit" "`maxclients`; the same for every core";
     Counter ConnectionsAccepted "connections_accepted" "Client connections accepted";
@@ -267,15 +269,46 @@ metrics! {
     Gauge ReservedMemoryBytes "reserved_memory_bytes" "Memory that large requests and running commands have reserved, on core 0";
     Gauge MemoryWaiters "memory_waiters" "Commands and long requests that wait for memory";
     Counter MemoryWaits "memory_waits" "Times that a command waited for memory";
-    Counter CacheSuspensions "cache_suspensions" "Times that the read cache was emptied, because very large commands needed its memory";
     Gauge LongRedoLogs "long_redo_logs" "Large collections with a long redo log, of which this node is the first replica";
     Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
+}
+
+const _: () = assert!(METRICS.len() == 230, "`Metric` is released, so a new metric belongs to `AddedMetric`");
+
+metrics! {
+    /// The metrics of a core that were added after version 0.3.0.
+    #[non_exhaustive]
+    enum AddedMetric, ADDED_METRICS:
+    Counter CacheSuspensions "cache_suspensions" "Times that the read cache was emptied, because very large commands needed its memory";
     Gauge DiskHangs "disk_hangs" "1 while a write of the core's write-ahead log has not ended for 5 s";
     Counter LogLinesDropped "log_lines_dropped" "Lines that were not logged because standard error was blocked or closed; counted by core 0";
     Counter SetsRechecked "sets_rechecked" "Forwarded SETs that ended in doubt, and were looked up in a Paxos round";
     Gauge IoWindowBytes "io_window_bytes" "Bytes of background I/O that the node may have at the disk while it has clients; reported by core 0";
     Counter CompressionPlainBytes "compression_plain_bytes" "Bytes of the strings that were written to keyspaces with compression";
     Counter CompressionStoredBytes "compression_stored_bytes" "Bytes in which those strings were stored";
+    Gauge BackupMemoryBytes "backup_memory_bytes" "Memory of the old states and the lists of changed keys that backups and exports need";
+}
+
+/// The position of a [`Metric`] or an [`AddedMetric`] among the values of a core.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MetricIndex(pub(super) usize);
+
+impl MetricIndex {
+    pub(super) const COUNT: usize = METRICS.len() + ADDED_METRICS.len();
+}
+
+impl From<Metric> for MetricIndex {
+    #[inline]
+    fn from(metric: Metric) -> Self {
+        Self(metric as usize)
+    }
+}
+
+impl From<AddedMetric> for MetricIndex {
+    #[inline]
+    fn from(metric: AddedMetric) -> Self {
+        Self(METRICS.len() + metric as usize)
+    }
 }
 
 /// Commands by what they are about.

@@ -4,11 +4,14 @@ use super::*;
 
 #[test]
 fn the_table_is_in_order_and_its_names_are_good() {
-    for (index, row) in METRICS.iter().enumerate() {
-        assert_eq!(row.metric as usize, index);
-        assert!(row.name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{}", row.name);
-        assert!(!row.name.ends_with("_total") && !row.help.ends_with('.'));
-        assert_eq!(METRICS.iter().filter(|other| other.name == row.name).count(), 1);
+    let released = METRICS.iter().map(|row| (MetricIndex::from(row.metric), row.name, row.help));
+    let rows: Vec<_> =
+        released.chain(ADDED_METRICS.iter().map(|row| (row.metric.into(), row.name, row.help))).collect();
+    for (position, &(index, name, help)) in rows.iter().enumerate() {
+        assert_eq!(index.0, position);
+        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
+        assert!(!name.ends_with("_total") && !help.ends_with('.'));
+        assert_eq!(rows.iter().filter(|(_, other, _)| *other == name).count(), 1);
     }
     for (index, family) in Family::ALL.iter().enumerate() {
         assert_eq!(*family as usize, index);

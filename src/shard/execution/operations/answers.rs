@@ -10,7 +10,7 @@ use annulus_object::{Dot, lww};
 use super::{CartRead, Operation, Purpose, Reader};
 use crate::commands::dynamo;
 use crate::commands::read_object::{Folded, ReadObject, without_removed};
-use crate::node::telemetry::metrics::Metric;
+use crate::node::telemetry::metrics::AddedMetric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::expects_majority;
 use crate::shard::execution::conflict::Conflict;
@@ -95,7 +95,7 @@ impl<D: Disk> Execution<D> {
     fn on_set_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, operation: Operation, set: SetInDoubt) {
         match operation.purpose {
             Purpose::Write(blind) if expects_majority(core, blind.command.target()) => {
-                core.counts.add(Metric::SetsRechecked, 1);
+                core.counts.add(AddedMetric::SetsRechecked, 1);
                 let kind = TaskKind::Settle(ForwardedSet::new(set, operation.began_us));
                 self.tasks.complete_blind_write(blind.command, blind.reply, blind.events, kind);
             }

@@ -10,7 +10,7 @@ use annulus::config::{Config, Environment, Raw, Sources};
 use annulus::control::{Control, ControlStart};
 use annulus::node::files::secrets::{ClusterSecrets, name_hash};
 use annulus::node::shared::control_inbox;
-use annulus::node::telemetry::metrics::{Metric, NodeMetrics};
+use annulus::node::telemetry::metrics::{MetricIndex, NodeMetrics};
 use annulus::node::{Node, PEERS_PORT_OFFSET, Phase};
 use annulus::node_meta::{self, ClusterMeta, CoreMap, MetaFile, NodeMeta, SharedMeta};
 use annulus::shard::routing::mesh::Mesh;
@@ -200,7 +200,7 @@ impl Machine {
     }
 
     /// A counter, summed over all processes that the machine has run.
-    pub(crate) fn count(&self, metric: Metric) -> u64 {
+    pub(crate) fn count(&self, metric: impl Copy + Into<MetricIndex>) -> u64 {
         let nodes = self.ended.iter().chain(self.process.as_ref().map(|process| &process.node));
         nodes.map(|node| node.metrics.sum(metric)).sum()
     }

@@ -8,7 +8,7 @@ mod ledger;
 
 use std::ops::Range;
 
-use annulus::node::telemetry::metrics::Metric;
+use annulus::node::telemetry::metrics::AddedMetric;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 
@@ -247,7 +247,7 @@ impl World {
     /// Restarts a node, which must leave no SET in doubt. The client of such a SET gets no error, but has to wait.
     fn restart_cleanly(&mut self, node: usize, downtime: Instant) -> Result<(), Violation> {
         self.maintenance.stopping = Some(node);
-        let rechecked = self.count(Metric::SetsRechecked);
+        let rechecked = self.count(AddedMetric::SetsRechecked);
         let stopped_at = self.now;
         if aims_at_forwards(self.seed) {
             // The forwarded writes arrive when a node that does not wait for its peers has stopped.
@@ -260,9 +260,9 @@ impl World {
             // A SET is counted only when its range of dots has passed.
             self.run_until(self.now.max(stopped_at + LINK_DOUBTS))?;
         }
-        if self.count(Metric::SetsRechecked) > rechecked {
+        if self.count(AddedMetric::SetsRechecked) > rechecked {
             let text = format!("the stop of n{node} has left a SET in doubt");
-            return Err(Violation::new(Promise::Maintenance, None, text));
+            return Err(Violation::new(Promise::Status, None, text));
         }
         Ok(())
     }
@@ -394,7 +394,7 @@ impl World {
         let node = number / CLIENTS_PER_NODE;
         if self.maintenance.stopping != Some(node) && !self.maintenance.excuses_errors {
             let text = format!("n{node} has closed a connection");
-            self.probes.violation = Some(Violation::new(Promise::Maintenance, None, text));
+            self.probes.violation = Some(Violation::new(Promise::Status, None, text));
         }
     }
 
@@ -417,7 +417,7 @@ impl World {
         let was_on_link =
             is_in_doubt && !operation.can_be_settled() && self.now < self.maintenance.excuses_doubts_until;
         if !self.maintenance.excuses_errors && !was_on_link {
-            self.probes.violation = Some(Violation::new(Promise::Maintenance, None, describe()));
+            self.probes.violation = Some(Violation::new(Promise::Status, None, describe()));
         }
     }
 }

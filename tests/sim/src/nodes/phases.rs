@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus::node::telemetry::metrics::Metric;
+use annulus::node::telemetry::metrics::{Metric, MetricIndex};
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 use annulus_history::{Level, Statistics};
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// A counter, summed over all machines.
-    pub(super) fn count(&self, metric: Metric) -> u64 {
+    pub(super) fn count(&self, metric: impl Copy + Into<MetricIndex>) -> u64 {
         self.machines.iter().map(|machine| machine.count(metric)).sum()
     }
 

@@ -1,6 +1,6 @@
 //! A SET whose client's node is no replica, and whose coordinator fails (rule S29).
 
-use annulus::node::telemetry::metrics::Metric;
+use annulus::node::telemetry::metrics::AddedMetric;
 use annulus_object::Fullness;
 
 use super::connections::{Client, bulk, integer};
@@ -60,7 +60,7 @@ impl Cluster {
     /// The number of SETs that have ended in doubt, once the nodes have published it.
     fn rechecked_sets(&mut self) -> u64 {
         self.world.run_for(200 * MILLISECOND);
-        self.world.count(Metric::SetsRechecked)
+        self.world.count(AddedMetric::SetsRechecked)
     }
 
     fn final_value_after_delete(&mut self) -> String {
@@ -233,7 +233,7 @@ fn pipelined_sets_are_settled_on_several_cores() {
     world.lose_held();
     assert_eq!(world.receive(client, sets.len()), ["+OK"; 2 * KEYS]);
     world.mend().unwrap();
-    assert!(world.count(Metric::SetsRechecked) > 0);
+    assert!(world.count(AddedMetric::SetsRechecked) > 0);
     for key in 0..KEYS {
         let value = world.ask_last(client, &format!("DYN.CONSISTENCY R 3; GET k{key}"));
         assert_eq!(value, bulk(&(KEYS + key).to_string()));
