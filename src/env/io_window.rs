@@ -13,6 +13,7 @@ mod size;
 #[cfg(test)]
 mod tests;
 
+use std::panic::RefUnwindSafe;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -41,8 +42,8 @@ pub(crate) enum Direction {
 /// The I/O window of a node.
 pub(crate) struct IoWindow {
     began: Instant,
-    /// Empties the device's write cache.
-    sync_device: Box<dyn Fn() + Send + Sync>,
+    /// Empties the device's write cache. The released `Helper` holds the window, and must stay unwind safe.
+    sync_device: Box<dyn Fn() + Send + Sync + RefUnwindSafe>,
     queue: Mutex<Queue>,
     /// Wakes the helpers that wait for their turn.
     next_turn: Condvar,
@@ -110,7 +111,10 @@ impl Traffic {
 
 impl IoWindow {
     /// A window that publishes its size in `size_bytes`.
-    pub(crate) fn new(size_bytes: Arc<AtomicU64>, sync_device: impl Fn() + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(
+        size_bytes: Arc<AtomicU64>,
+        sync_device: impl Fn() + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Self {
         let size = WindowSize::default();
         size_bytes.store(size.bytes(0), Relaxed);
         Self {

@@ -13,7 +13,7 @@ fn demand(has_clients: bool, is_urgent: bool) -> BackgroundDemand {
 }
 
 /// The window of a node in which one core has clients.
-fn with_client(sync_device: impl Fn() + Send + Sync + 'static) -> IoWindow {
+fn with_client(sync_device: impl Fn() + Send + Sync + RefUnwindSafe + 'static) -> IoWindow {
     let window = IoWindow::new(Arc::default(), sync_device);
     window.change_demand(demand(false, false), demand(true, false));
     window
