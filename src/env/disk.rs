@@ -350,7 +350,7 @@ impl Disk for RingDisk {
         let made: Vec<String> = self.made.borrow_mut().extract_if(.., is_inside).collect();
         let inventory = self.inventory.clone().filter(|_| !is_of_snapshot(path));
         self.blocking_at(path, "sync directory", move |path| {
-            std::fs::File::open(path)?.sync_all()?;
+            syncs::open_to_sync(&path)?.sync_all()?;
             note(inventory.as_ref(), |inventory| inventory.add(made));
             Ok(())
         })

@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use crate::env::helper::Helper;
 
@@ -20,6 +21,9 @@ const FILES_PER_LOOK: usize = 64;
 /// Files are synced from this many threads while no client waits. The kernel merges the flushes that arrive while the
 /// device is busy with another. Up to this many files are always synced one by one.
 const THREADS: usize = 4;
+/// A sync waits this long for a free file descriptor, and tries again after each pause.
+const DESCRIPTOR_WAIT: Duration = Duration::from_secs(10);
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(10);
 /// The magic numbers of the file systems whose `syncfs` makes all metadata durable.
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
@@ -41,6 +45,26 @@ fn sync_beside(helper: &Helper, paths: &[PathBuf], dirty_bytes: impl Fn() -> Opt
     Ok(some.len())
 }
 
+/// Opens a file or a directory in order to sync it. A failed sync makes the node read-only, so a short lack of descriptors
+/// must not fail it.
+pub(super) fn open_to_sync(path: &Path) -> io::Result<File> {
+    await_descriptor(DESCRIPTOR_WAIT, || File::open(path))
+}
+
+fn await_descriptor<T>(wait: Duration, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let began = Instant::now();
+    loop {
+        match open() {
+            Err(error)
+                if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) && began.elapsed() < wait =>
+            {
+                std::thread::sleep(DESCRIPTOR_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Whether all files are on one file system whose `syncfs` can be relied on. A directory may be a mount point.
 fn share_file_system(paths: &[PathBuf]) -> io::Result<bool> {
     let device = paths[0].metadata()?.dev();
@@ -54,14 +78,14 @@ fn share_file_system(paths: &[PathBuf]) -> io::Result<bool> {
 }
 
 fn sync_file_system(path: &Path) -> io::Result<()> {
-    let file = File::open(path)?;
+    let file = open_to_sync(path)?;
     rustix::fs::syncfs(&file)?;
     // `syncfs` need not flush the device after its last write: on ext4 without a journal, or on XFS with a clean log.
     file.sync_data()
 }
 
 fn sync_each(helper: &Helper, paths: &[PathBuf]) -> io::Result<()> {
-    let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| helper.paced(|| File::open(path)?.sync_data()));
+    let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| helper.paced(|| open_to_sync(path)?.sync_data()));
     if helper.is_limited() || paths.len() <= THREADS {
         return sync(paths);
     }
@@ -106,6 +130,17 @@ mod tests {
     fn another_file_system_syncs_each_file() {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         assert_eq!(sync_beside(&Helper::default(), &files_in(directory.path(), 100), || Some(0)).unwrap(), 64);
+    }
+
+    #[test]
+    fn only_a_lack_of_descriptors_is_waited_out() {
+        let open = |wait, errors: &[i32]| {
+            let mut errors = errors.iter().map(|errno| io::Error::from_raw_os_error(*errno));
+            await_descriptor(wait, || errors.next().map_or(Ok(()), Err)).map_err(|error| error.raw_os_error())
+        };
+        assert_eq!(open(Duration::MAX, &[libc::EMFILE, libc::ENFILE]), Ok(()));
+        assert_eq!(open(Duration::MAX, &[libc::EMFILE, libc::EIO]), Err(Some(libc::EIO)));
+        assert_eq!(open(Duration::ZERO, &[libc::EMFILE]), Err(Some(libc::EMFILE)));
     }
 
     #[test]
