@@ -34,6 +34,14 @@ pub(crate) struct LogState {
     pub(crate) jitter: u64,
 }
 
+impl LogState {
+    /// Whether it has used a larger part of its budget than another log.
+    pub(crate) fn is_fuller_than(self, other: Self) -> bool {
+        u128::from(self.written_bytes) * u128::from(other.budget_bytes)
+            > u128::from(other.written_bytes) * u128::from(self.budget_bytes)
+    }
+}
+
 /// The maximum number of oldest segments to flush now, if a flush is due. With `hurry` it is all of them: each
 /// partition costs some blocks however little it gets, so a small flush might free no space.
 ///
@@ -153,6 +161,20 @@ mod tests {
         assert_eq!([0, 64, 65].map(|bytes| flushed(bytes, 0, false)), [None, None, Some(4)]);
         assert_eq!([95, 96].map(|bytes| flushed(bytes, u64::MAX, false)), [None, Some(4)]);
         assert_eq!([15, 16, 256].map(|bytes| flushed(bytes, 0, true)), [None, Some(4), Some(16)]);
+    }
+
+    #[test]
+    fn a_log_is_fuller_by_its_share_of_the_budget() {
+        let log = |written_bytes, budget_bytes| LogState {
+            sealed_bytes: 0,
+            written_bytes,
+            segment_bytes: 16,
+            budget_bytes,
+            hurry: false,
+            jitter: 0,
+        };
+        assert!(log(90, 100).is_fuller_than(log(800, 1000)));
+        assert!(!log(80, 100).is_fuller_than(log(800, 1000)));
     }
 
     #[test]

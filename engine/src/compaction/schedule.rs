@@ -95,7 +95,10 @@ impl<D: Disk> Engine<D> {
         // A log flush needs space before it frees any. So on a full disk, partition files are compacted first.
         let is_out = self.disk_state.is_space_out();
         let is_wasteful = is_out || policy::is_wasteful(space, self.config.limits.space_per_mille);
-        let due = [SMALL, LARGE].into_iter().find_map(|instance| self.log_flush_due(instance));
+        // The fuller log delays the writers of both, so it goes first, unless other work waits for the small one.
+        let [small, large] = [SMALL, LARGE].map(|instance| self.log_state(instance));
+        let instances = if large.is_fuller_than(small) && !small.hurry { [LARGE, SMALL] } else { [SMALL, LARGE] };
+        let due = instances.into_iter().find_map(|instance| self.log_flush_due(instance));
         // A log flush turns older records in partition files into garbage. If both are due, they alternate by bytes.
         let flushes_first = !is_wasteful || (self.pacing.owed_bytes == 0 && !is_out);
         if let Some((instance, count)) = due.filter(|_| flushes_first) {
