@@ -28,12 +28,29 @@ use crate::node::shared::page_budget::{PageAccount, PageCharge};
 /// The sizes that follow from the setting `page-size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paging {
+    /// The unit of pages, of the redo log and of a command's steps.
     pub(crate) page_bytes: usize,
+    /// Only the leaves that a sorted set's ranges read follow a `page-size` beyond the largest unit.
+    sorted_set_leaf_bytes: usize,
 }
 
 impl Paging {
+    /// A full redo log of 256 such units fits the least `proto-max-bulk-len`.
+    const UNIT_BYTES_MAX: usize = 4096;
+
+    #[inline]
+    pub(crate) const fn new(page_size: usize) -> Self {
+        let page_bytes = if page_size < Self::UNIT_BYTES_MAX { page_size } else { Self::UNIT_BYTES_MAX };
+        Self { page_bytes, sorted_set_leaf_bytes: page_size }
+    }
+
     pub(crate) fn sizes(self, of_type: CollectionType) -> PageSizes {
-        PageSizes::of(of_type, self.page_bytes)
+        let usual = PageSizes::of(of_type, self.page_bytes);
+        if of_type == CollectionType::SortedSet {
+            PageSizes { leaf: self.sorted_set_leaf_bytes, ..usual }
+        } else {
+            usual
+        }
     }
 
     /// A packed collection that grows beyond this size becomes a tree. A tree takes less CPU from about 6 KiB on one node
@@ -533,7 +550,7 @@ mod tests {
 
     #[test]
     fn a_hash_with_field_expiries_gets_pages_up_to_its_limit() {
-        let pagination = Pagination { paging: Paging { page_bytes: 1024 }, root_bytes_max: 256 << 10, merges: false };
+        let pagination = Pagination { paging: Paging::new(1024), root_bytes_max: 256 << 10, merges: false };
         let field = Field::new(b"v", 1).encode();
         let hash_of = |bytes: usize| {
             let labels: Vec<_> = (0..bytes / 84).map(|number| format!("{number:064}")).collect();

@@ -201,11 +201,7 @@ pub(super) const KEYS: &[Key] = &[
         "proto-max-bulk-len",
         "longest argument, so longest value; 1 to 32 MiB. A change applies to new connections",
     ),
-    key(
-        "clients",
-        "page-size",
-        "bytes of a page of a [large collection](collections.md#large-collections); a collection gets pages at three times that size",
-    ),
+    key("clients", "page-size", "bytes of a page of a [large collection](collections.md#page-size), up to 16 KiB"),
     key(
         "clients",
         "redo-log-size",

@@ -117,8 +117,8 @@ impl ConfigLimits {
     pub(crate) const PAGE_BYTES: u64 = 2048;
     /// Least `page-size`. Tests use it to give small collections deep trees.
     pub(crate) const PAGE_BYTES_MIN: u64 = 8;
-    /// Largest `page-size`. A full redo log of 256 pages then fits the least `proto-max-bulk-len`.
-    pub(crate) const PAGE_BYTES_MAX: u64 = 4096;
+    /// Largest `page-size`. A leaf is then still small enough to be prefetched.
+    pub(crate) const PAGE_BYTES_MAX: u64 = 16 << 10;
     /// Default and largest `redo-log-size`. A node that takes over a busy collection reads so much first.
     pub(crate) const REDO_LOG_BYTES_MAX: u64 = 32 * MIB;
     /// Default hard output limit: a client above it is disconnected at once.

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use support::directory::Directory;
+use support::figures::Figures;
 use support::mirror::Mirror;
 use support::node::{Options, binary};
 use support::resp::{Client, Reply, encode};
@@ -120,6 +121,38 @@ fn a_tree_replies_like_one_record() {
     let node = options.start();
     node.client().words("CONFIG SET page-size 4096").expect_ok();
     compare("paged", node.port, true);
+}
+
+/// The pages that a range of 50 members of 1 KB fetches after a restart.
+fn pages_of_a_range(page_size: &str) -> u64 {
+    let directory = Directory::new("page-size");
+    let options = Options::new(directory.path()).cores(1);
+    let member = |number: usize| format!("{number:01000}");
+    let mut node = options.start();
+    let mut client = node.client();
+    client.words(&format!("CONFIG SET page-size {page_size} redo-log-size 0")).expect_ok();
+    for batch in 0..3 {
+        // Each batch falls between the members of the earlier ones.
+        let members = (batch..3000).step_by(3).map(|number| format!(" {number} {}", member(number)));
+        assert_eq!(client.words(&format!("ZADD z{}", members.collect::<String>())).integer(), 1000);
+    }
+    // The redo log is full, so this waits until the pages are stored.
+    assert_eq!(client.words("ZADD z 3000 last").integer(), 1);
+    node.stop();
+    let node = options.start();
+    let mut client = node.client();
+    let range = client.words("ZRANGE z 500 549");
+    let expected: Vec<_> = (500..550).map(|number| member(number).into_bytes()).collect();
+    assert!(range.items().iter().map(Reply::bytes).eq(&expected));
+    Figures::of(&mut client).get("pages_fetched")
+}
+
+#[test]
+#[ignore = "slow"]
+fn larger_pages_let_a_range_of_long_members_read_fewer() {
+    let usual = pages_of_a_range("2kb");
+    let larger = pages_of_a_range("16kb");
+    assert!(usual >= 25 && (1..=10).contains(&larger), "{usual} pages of 2 KiB, and {larger} of 16 KiB");
 }
 
 #[test]
@@ -292,5 +325,5 @@ fn a_transaction_renames_many_medium_collections_in_one_pass() {
     }
     assert_eq!(client.words("EXEC").error(), None);
     assert_eq!(client.words(&format!("LLEN new{}", KEYS - 1)).integer(), 100);
-    assert_eq!(support::figures::Figures::of(&mut client).get("pages_written"), 0, "no page was duplicated");
+    assert_eq!(Figures::of(&mut client).get("pages_written"), 0, "no page was duplicated");
 }

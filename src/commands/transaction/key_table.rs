@@ -11,7 +11,7 @@ use crate::commands::draft::Source;
 use crate::commands::paged::{Pagination, Paging};
 
 /// The page size of a guessed key's draft tree, while no locked key has shown the setting.
-const GUESSED_PAGING: Paging = Paging { page_bytes: crate::config::ConfigLimits::PAGE_BYTES as usize };
+const GUESSED_PAGING: Paging = Paging::new(crate::config::ConfigLimits::PAGE_BYTES as usize);
 
 #[derive(Default)]
 pub(super) struct KeyTable {

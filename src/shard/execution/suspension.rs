@@ -210,7 +210,7 @@ impl Trees {
     fn read_ahead(&self, core: &Core, task: &Task, open: &mut OpenTree) {
         let extra_runs = usize::from(task.stops.fetches().saturating_sub(FETCHES_BEFORE_READ_AHEAD));
         let room_bytes = (self.loaded_bytes_max() / 4).saturating_sub(open.loaded_bytes());
-        let room_pages = room_bytes / open.tree.largest_leaf_bytes();
+        let room_pages = room_bytes / open.paging.sizes(open.tree.of_type()).leaf;
         if extra_runs == 0 || room_pages == 0 || open.has_large_pages {
             return;
         }

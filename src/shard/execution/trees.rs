@@ -179,7 +179,7 @@ impl Trees {
 
 #[inline]
 pub(super) fn paging(core: &Core) -> Paging {
-    Paging { page_bytes: core.runtime.page_bytes as usize }
+    Paging::new(core.runtime.page_bytes as usize)
 }
 
 impl<D: Disk> Execution<D> {

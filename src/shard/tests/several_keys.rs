@@ -113,7 +113,7 @@ struct PagedSet(OpenTree);
 
 impl PagedSet {
     fn of(numbers: std::ops::Range<u32>) -> Self {
-        let (labels, paging) = (numbers.map(u32::to_le_bytes).collect::<Vec<_>>(), Paging { page_bytes: 64 });
+        let (labels, paging) = (numbers.map(u32::to_le_bytes).collect::<Vec<_>>(), Paging::new(64));
         let packed = value::pack(CollectionType::Set, labels.iter().map(|label| Element::bare(label)));
         let mut tree =
             Tree::from_packed(TreeId(1), value::collection_of(&packed).unwrap(), paging.sizes(CollectionType::Set));

@@ -99,7 +99,7 @@ impl Store {
         Self {
             records: BTreeMap::new(),
             pages: BTreeMap::new(),
-            pagination: Pagination { paging: Paging { page_bytes }, root_bytes_max: 32 << 20, merges: false },
+            pagination: Pagination { paging: Paging::new(page_bytes), root_bytes_max: 32 << 20, merges: false },
             growth_limit: None,
             default_ttl_ms: 0,
             scripts: Scripts::new(Arc::default(), 60_000),

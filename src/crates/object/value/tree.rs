@@ -18,7 +18,6 @@
 
 mod anchor;
 mod bulk;
-mod capacity;
 mod checkpoint;
 mod copy;
 mod duplicate;
@@ -136,7 +135,7 @@ impl From<DecodeError> for PageError {
 /// The sizes, in bytes, beyond which nodes are split. They are no part of the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageSizes {
-    /// A page with elements. It holds at least one, however large. A sorted set with large members has larger ones.
+    /// A page with elements. It holds at least one, however large. A leaf in the order of labels has at most 4 KiB.
     pub leaf: usize,
     /// A page with pointers. A split leaves at least four in each part, however long their separators are.
     pub inner: usize,

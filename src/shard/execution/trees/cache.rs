@@ -201,7 +201,7 @@ mod tests {
         let mut cache = TreeCache::new(&PageBudget::new(1 << 30, 1), 0, 1);
         let packed = pack(CollectionType::List, std::iter::repeat_n(Element::bare(b"element"), LENGTH));
         for hash in 0..3 {
-            let paging = Paging { page_bytes: 32 };
+            let paging = Paging::new(32);
             let sizes = paging.sizes(CollectionType::List);
             let mut tree = Tree::from_packed(TreeId(hash), collection_of(&packed).unwrap(), sizes);
             tree.commit(1);

@@ -21,8 +21,6 @@ const PAGE_BYTES_PER_LOG_BYTE: f64 = 64.0;
 const PACE_SQUARINGS: usize = 4;
 /// The pages that one checkpoint writes to drain a log.
 const DRAINED_PAGES: usize = 2048;
-/// A page of several times this size counts as that many pages of a checkpoint.
-const PACED_PAGE_BYTES: usize = 2048;
 /// A checkpoint may copy so many bytes of patches for each byte of new segments. That still shortens the log, although each
 /// copy has a header of its own.
 const COPIED_LOG_SHARE: usize = 4;
@@ -344,7 +342,6 @@ impl Tree {
         // A page that is not loaded takes a copy of all its patches. A cold node must not copy the whole log in one step.
         let mut copy_bytes_left = (COPIED_LOG_SHARE * appended).max(SHARP_LEAVES * self.sizes.leaf);
         let mut links = index.links().peekable();
-        let mut paced_pages = 0;
         for (position, (number, bytes)) in self.log.stored().enumerate() {
             while let Some(link) = links.next_if(|link| index.position(*link) == position) {
                 let (version, stored) = (self.log.version_at(link), index.stored_version(link.page));
@@ -368,14 +365,13 @@ impl Tree {
                 {
                     due_bytes = 2 * appended;
                 }
-                if paced_pages >= pages_max && retired_bytes >= due_bytes || copy_bytes_left == 0 && !planned.is_empty()
+                if planned.len() >= pages_max && retired_bytes >= due_bytes
+                    || copy_bytes_left == 0 && !planned.is_empty()
                 {
                     return;
                 }
                 planned.insert(link.page);
                 progress.written.push(latest.id);
-                let bytes = self.page_in_memory(latest.id).map_or(0, |node| node.packed.len());
-                paced_pages += (bytes / self.sizes.leaf.max(PACED_PAGE_BYTES)).max(1);
                 let write = self.write_of(self.log.patches_of(link.page));
                 if let Content::Patches(_, commits) = &write.content {
                     copy_bytes_left = copy_bytes_left.saturating_sub(commits.len());

@@ -5,20 +5,39 @@ use super::node::{FAN_OUT_MIN, Node, Pointer};
 use super::order::SortKey;
 use super::{PageId, Tree, UNCOMMITTED};
 use crate::mutation::{Mutation, mutated};
-use crate::value::Element;
 use crate::value::collection::HEADER_BYTES;
+use crate::value::{CollectionType, Element};
+
+/// Labels are in the order of their hashes, so writes scatter over these leaves, and no range reads them. They gain nothing
+/// from a larger size.
+const LABEL_LEAF_BYTES_MAX: usize = 4096;
+
+fn is_ordered_by_label(leaf: &Node) -> bool {
+    matches!(leaf.view().of_type(), CollectionType::Hash | CollectionType::Set)
+}
 
 impl Tree {
-    /// Whether a page is at most a quarter full. A merge logs all its entries, and a removal reserves no room in the log. So the
-    /// larger leaves of long members do not merge sooner.
+    /// The size beyond which a page is split.
+    #[inline]
+    pub(super) fn bytes_max(&self, node: &Node) -> usize {
+        if node.height > 0 {
+            self.sizes.inner
+        } else if self.sizes.leaf > LABEL_LEAF_BYTES_MAX && is_ordered_by_label(node) {
+            LABEL_LEAF_BYTES_MAX
+        } else {
+            self.sizes.leaf
+        }
+    }
+
+    /// Whether a page is at most a quarter full.
     #[inline]
     pub(super) fn is_sparse(&self, node: &Node) -> bool {
-        node.packed.len() - HEADER_BYTES <= self.usual_bytes_max(node) / 4 || node.height > 0 && node.last_child() == 0
+        node.packed.len() - HEADER_BYTES <= self.bytes_max(node) / 4 || node.height > 0 && node.last_child() == 0
     }
 
     /// A joined page has room left, so that the next insertion does not split it again.
     fn fit_together(&self, one: &Node, other: &Node) -> bool {
-        one.packed.len() + other.packed.len() - HEADER_BYTES <= self.usual_bytes_max(one) * 3 / 4
+        one.packed.len() + other.packed.len() - HEADER_BYTES <= self.bytes_max(one) * 3 / 4
             || one.height > 0 && one.view().len() + other.view().len() <= FAN_OUT_MIN
     }
 

@@ -1,7 +1,6 @@
 //! Trees against a flat model, on three replicas that miss checkpoints, with writes that fail.
 
 mod field_expiry;
-mod large_members;
 mod long_log;
 
 use std::collections::BTreeMap;
