@@ -24,8 +24,9 @@ use annulus_engine::BackgroundDemand;
 pub(crate) use self::commits::{CommitStart, CommitWatch};
 use self::size::{Evidence, WindowSize};
 
-/// If no commit has ended for this long, the helper thread syncs instead of waiting for one.
-const COMMIT_WAIT: Duration = Duration::from_millis(10);
+/// If no commit has ended for this long, the helper thread syncs instead of waiting for one. A busy machine often stalls
+/// a steady writer for 10 ms, and a sync would then only delay its next commit.
+const COMMIT_WAIT: Duration = Duration::from_millis(25);
 /// The longest sleep of the first helper in the queue. Cores wake it without a lock, so it can miss a notification.
 const RECHECK: Duration = Duration::from_millis(1);
 /// The time of the last commit is shared only once in this many microseconds, to spare the other cores' caches.

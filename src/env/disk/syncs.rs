@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 
 use crate::env::helper::Helper;
 
-/// With more dirty pages than this, each file is synced by itself.
+/// With more dirty pages of other programs than this, each file is synced by itself.
 const DIRTY_BYTES_MAX: u64 = 1 << 20;
+/// The files' own metadata is among the dirty pages. A new file takes about a third of this.
+const METADATA_BYTES_PER_FILE: u64 = 4096;
 /// So many files are synced one by one before the dirty pages are looked at again.
 const FILES_PER_LOOK: usize = 64;
 /// Files are synced from this many threads while no client waits. The kernel merges the flushes that arrive while the
@@ -35,7 +37,8 @@ pub(super) fn sync_some(helper: &Helper, paths: &[PathBuf]) -> io::Result<usize>
 }
 
 fn sync_beside(helper: &Helper, paths: &[PathBuf], dirty_bytes: impl Fn() -> Option<u64>) -> io::Result<usize> {
-    let has_few_dirty = || dirty_bytes().is_some_and(|dirty| dirty <= DIRTY_BYTES_MAX);
+    let dirty_bytes_max = DIRTY_BYTES_MAX + METADATA_BYTES_PER_FILE * paths.len() as u64;
+    let has_few_dirty = || dirty_bytes().is_some_and(|dirty| dirty <= dirty_bytes_max);
     if paths.len() > THREADS && has_few_dirty() && share_file_system(paths)? {
         helper.paced(|| sync_file_system(&paths[0]))?;
         return Ok(paths.len());
@@ -122,7 +125,8 @@ mod tests {
         let paths = files_in(directory.path(), 100);
         let synced = |dirty| sync_beside(&Helper::default(), &paths, || dirty).unwrap();
         let shared = if share_file_system(&paths).unwrap() { 100 } else { FILES_PER_LOOK };
-        assert_eq!([Some(DIRTY_BYTES_MAX), Some(DIRTY_BYTES_MAX + 1), None].map(synced), [shared, 64, 64]);
+        let most = DIRTY_BYTES_MAX + 100 * METADATA_BYTES_PER_FILE;
+        assert_eq!([Some(most), Some(most + 1), None].map(synced), [shared, 64, 64]);
         assert!(dirty_bytes().is_some());
     }
 
