@@ -25,6 +25,8 @@ const ON_RECEIVED: &str = "<annulus::shard::Shard<annulus::env::disk::RingDisk>>
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
 const FRAME_PASSES: usize = 5;
+/// A core publishes the counters of its links every 20 ms, and a whole pass can be shorter than that.
+const METRICS_AGE_MAX: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The name of a count, and its command. A `#` stands for the key's number, and `VALUE` for 100 bytes.
@@ -296,6 +298,7 @@ fn count_frames(program: &Path, group: &Group, cases: &[(String, &str)]) -> Resu
 
 /// The frames that all nodes have sent so far.
 fn frames_sent(ports: &[u16]) -> Result<u64, String> {
+    std::thread::sleep(METRICS_AGE_MAX);
     ports.iter().map(|port| Page::of(port + server::METRICS_OFFSET, DEADLINE)?.count("link_frames_sent")).sum()
 }
 
