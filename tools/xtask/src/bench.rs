@@ -150,7 +150,7 @@ impl Arguments {
         let rest = match suite {
             "cold-reads" if !quick => format!(" --seconds {seconds} --gib {gib}"),
             ycsb::SUITE => format!(" --seconds {ycsb_seconds} --gib {gib}"),
-            "compaction" | "backups" => format!(" --seconds {turn_seconds}"),
+            compaction::SUITE | "backups" => format!(" --seconds {turn_seconds}"),
             "outage" => format!(" --seconds {outage_seconds}"),
             "moving" => format!(" --seconds {moving_seconds} --load {load}"),
             "admission" => format!(" --load {load}"),

@@ -1,4 +1,4 @@
-//! A node's figures for its log and partition files, and waiting until they are idle.
+//! A server's figures for its logs and partition files, and waiting until they are idle.
 //!
 //! Invariant: a figure that INFO does not have is an error, never zero.
 
@@ -28,14 +28,17 @@ pub(crate) struct Figures {
 }
 
 impl Figures {
-    /// Asks a node.
+    /// The sums over the running nodes.
     pub(crate) fn of(server: &Server) -> Result<Figures, String> {
-        Figures::parse(&server.ask(&["INFO", "annulus"])?)
+        Figures::parse(&server.ask_all(&["INFO", "annulus"])?)
     }
 
-    /// Parses INFO's section `annulus`.
-    pub(crate) fn parse(info: &str) -> Result<Figures, String> {
-        let field = |name: &str| wire::field(info, name).ok_or_else(|| format!("INFO annulus has no {name}"));
+    /// Adds up the section `annulus` of each node's INFO.
+    pub(crate) fn parse(infos: &[String]) -> Result<Figures, String> {
+        let field = |name: &str| {
+            let sum: Option<u64> = infos.iter().map(|info| wire::field(info, name)).sum();
+            sum.ok_or_else(|| format!("INFO annulus has no {name}"))
+        };
         Ok(Figures {
             log_written: field("log_written_bytes")?,
             compaction_read: field("compaction_read_bytes")?,
@@ -95,8 +98,8 @@ mod tests {
             "partition_file_bytes",
         ];
         let info: String = names.iter().zip(1..).map(|(name, value)| format!("{name}:{value}\r\n")).collect();
-        let figures = Figures::parse(&info).unwrap();
-        assert_eq!((figures.written(), figures.compacted(), figures.live), (4, 5, 6));
-        assert!(Figures::parse(&info.replace("drains", "trains")).unwrap_err().contains("drains"));
+        let figures = Figures::parse(&[info.clone(), info.clone()]).unwrap();
+        assert_eq!((figures.written(), figures.compacted(), figures.live), (8, 10, 12));
+        assert!(Figures::parse(&[info.replace("drains", "trains"), info]).unwrap_err().contains("drains"));
     }
 }

@@ -191,7 +191,16 @@ pub(crate) struct Report {
     #[serde(default)]
     pub(crate) seconds: Vec<Second>,
     #[serde(default)]
+    pub(crate) traffic: Option<Lookups>,
+    #[serde(default)]
     generator: Generator,
+}
+
+/// The reads that found something, and those that found nothing.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(crate) struct Lookups {
+    pub hits: u64,
+    pub misses: u64,
 }
 
 /// The replies that arrived in one second of a run.

@@ -164,7 +164,7 @@ impl Space<'_> {
     /// Bytes of disk per live byte; `None` if the node reports no live bytes.
     fn now(&self) -> Option<f64> {
         let info = wire::ask(self.port, &["INFO", "annulus"], ANSWER).ok()?;
-        let live = Figures::parse(&info).ok()?.live;
+        let live = Figures::parse(&[info]).ok()?.live;
         (live > 0).then(|| disk_usage(self.data) as f64 / live as f64)
     }
 }

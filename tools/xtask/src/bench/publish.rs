@@ -10,7 +10,7 @@ use super::server::Programs;
 use super::suite::Options;
 use super::table::{self, absolute, ratio};
 use super::verdict::median;
-use super::{comparison, headline, peers, timeline, transactions, ycsb};
+use super::{compaction, comparison, headline, peers, timeline, transactions, ycsb};
 use crate::shell;
 use std::path::Path;
 
@@ -73,6 +73,9 @@ fn missing_programs(suite: &str, programs: &Programs) -> Vec<&'static str> {
     if suite == ycsb::SUITE {
         return Vec::from_iter(programs.kvrocks.is_none().then_some("kvrocks"));
     }
+    if suite == compaction::SUITE {
+        return Vec::new();
+    }
     let needed = [
         ("valkey-server", &programs.valkey),
         ("redis-server", &programs.redis),
@@ -92,6 +95,7 @@ pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
         headline::SUITE => (comparison::details(results)?, Some(headline::front_page(results)?)),
         peers::SUITE => (comparison::details(results)?, None),
         transactions::SUITE => (beside_first(results).ok_or("a server was not measured")?, None),
+        compaction::SUITE => (compaction::report::details(results)?, None),
         ycsb::SUITE => (ycsb::report::details(results)?, None),
         _ => (summary(results), None),
     };

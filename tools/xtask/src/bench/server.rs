@@ -392,6 +392,11 @@ impl Server {
         self.first().ask(words, deadline)
     }
 
+    /// Sends one command to each running node and returns the replies.
+    pub(crate) fn ask_all(&self, words: &[&str]) -> Result<Vec<String>, String> {
+        self.nodes.iter().filter(|node| node.id().is_some()).map(|node| node.ask(words, ANSWER)).collect()
+    }
+
     /// Returns an error if a node has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         self.nodes.iter_mut().try_for_each(Node::check_alive)

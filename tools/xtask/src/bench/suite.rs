@@ -8,7 +8,7 @@ use super::backups;
 use super::cluster;
 use super::collections;
 use super::commands;
-use super::compaction::Compaction;
+use super::compaction::{self, Compaction};
 use super::copying;
 use super::exchange::{self, Exchange};
 use super::headline;
@@ -249,8 +249,8 @@ pub(crate) const SUITES: &[Suite] = &[
         ..suite("overwrite", "A data set that is written over and over: bytes written, and space", overwrite)
     },
     Suite {
-        verdict: verdict::compaction,
-        ..suite("compaction", "What clients feel of drains and compactions", compaction)
+        verdict: compaction::report::verdict,
+        ..suite(compaction::SUITE, "The latency of SET during log flushes and compactions", compaction)
     },
     Suite {
         verdict: verdict::cold_reads,
@@ -500,13 +500,22 @@ fn overwrite(options: &Options) -> Vec<Part> {
 
 fn compaction(options: &Options) -> Vec<Part> {
     let bytes = if options.quick { OVERWRITTEN_BYTES_QUICK } else { OVERWRITTEN_BYTES };
-    vec![Part::Compaction(Compaction {
-        setup: small_node("annulus", options.quick),
-        keys: bytes / 1024,
-        value_bytes: 1024,
-        seconds: options.turn_seconds,
-        rounds: options.rounds,
-    })]
+    let log_mib: u64 = if options.quick { 32 } else { 256 };
+    let flags = ["--durability", "sync", "--hot-log-bytes", &format!("{log_mib}mb")];
+    let on = |setup| {
+        Part::Compaction(Compaction {
+            setup,
+            log_bytes: log_mib << 20,
+            keys: bytes / 1024,
+            value_bytes: 1024,
+            seconds: options.turn_seconds,
+            rounds: options.rounds,
+        })
+    };
+    vec![
+        on(Setup::new("one node", Product::Annulus, &flags)),
+        on(Setup::new("three nodes", Product::Annulus, &flags).replicated()),
+    ]
 }
 
 fn cold_reads(options: &Options) -> Vec<Part> {

@@ -25,7 +25,7 @@ impl Spread {
         Some(Spread { median, min, max })
     }
 
-    fn shown(self, number: impl Fn(f64) -> String) -> String {
+    pub(crate) fn shown(self, number: impl Fn(f64) -> String) -> String {
         format!("{} ({}–{})", number(self.median), number(self.min), number(self.max))
     }
 }

@@ -4,10 +4,9 @@
 //!
 //! Invariant: a target is never reported as met without its measured value.
 
-use super::compaction::{self, COMPACTING, PAUSED, TURNS};
 use super::overwrite::{Overwrite, SPACE_MAX};
 use super::results::{FloorRow, Metric, Results, Table};
-use super::table::{Spread, ratio};
+use super::table::Spread;
 
 /// The maximum write amplification, for uniform and for skewed keys.
 const WRITTEN_MAX: [(&str, f64); 2] = [("uniform", 3.0), ("zipf", 2.0)];
@@ -38,17 +37,6 @@ pub(crate) fn overwrite(results: &Results) -> Vec<String> {
             of(Metric::SpaceMax),
             SPACE_MAX,
         ));
-    }
-    lines
-}
-
-/// The verdict of the suite `compaction`.
-pub(crate) fn compaction(results: &Results) -> Vec<String> {
-    let ratio = results.tables.first().and_then(|table| ratio(table, TURNS, (COMPACTING, PAUSED), Metric::P999Us));
-    let what = format!("p99.9 {COMPACTING} over p99.9 {PAUSED}, median of the rounds");
-    let mut lines = vec![at_most(&what, ratio.map(|spread| spread.median), compaction::RATIO_MAX)];
-    if let Some(mib) = median(&results.tables, TURNS, COMPACTING, Metric::CompactedMib) {
-        lines.push(format!("compacted meanwhile: {mib:.0} MiB, median of the rounds"));
     }
     lines
 }
@@ -112,6 +100,11 @@ fn judged(what: &str, value: Option<f64>, word: &str, bound: f64, holds: impl Fn
 mod tests {
     use super::*;
     use crate::bench::results::{Run, Values};
+    use crate::bench::table::ratio;
+
+    const TURNS: &str = "SET";
+    const COMPACTING: &str = "compacting";
+    const PAUSED: &str = "paused";
 
     fn turn(contestant: &str, round: u32, p999_us: f64) -> Run {
         let values = Values::from([(Metric::P999Us, p999_us)]);

@@ -8,7 +8,7 @@ pub(crate) mod report;
 mod store;
 
 use super::counters::{Kernel, disk_usage};
-use super::load::{Length, Load, Paced, Report};
+use super::load::{Length, Load, Lookups, Paced, Report};
 use super::results::{Metric, Run, Table, Timeline};
 use super::runner::{self, Context};
 use super::suite::{CONNECTIONS, Options};
@@ -116,6 +116,12 @@ fn check_errors(runs: &[Run]) -> Result<(), String> {
     }
 }
 
+/// A store that has lost records has not done the same work either. Only a read that overtakes an insert may find nothing.
+fn check_lookups(Lookups { hits, misses }: Lookups, inserts: u64) -> Result<(), String> {
+    let misses_max = if inserts == 0 { 0 } else { hits };
+    if misses > misses_max { Err(format!("{misses} of {} reads found nothing", hits + misses)) } else { Ok(()) }
+}
+
 fn run_on_new_stores(
     context: &Context,
     workloads: &[Workload],
@@ -156,6 +162,9 @@ fn measure(context: &Context, store: &mut Store, workload: &Workload, seed: u32)
     store.wait_until_idle()?;
 
     let count = |operation| report.operations.get(operation).map_or(0, |latency| latency.count);
+    let lookups = report.traffic.ok_or("the load generator does not count hits")?;
+    check_lookups(lookups, count("insert"))
+        .map_err(|why| format!("{}, workload {}: {why}", store.name, workload.case))?;
     let per_request_us = |nanoseconds: u64| nanoseconds as f64 / 1000.0 / report.replies as f64;
     let mut values = report.values();
     values.insert(Metric::CpuUs, per_request_us(runner::spent(&cpu_before, &store.server.cpu()?)));
@@ -181,6 +190,14 @@ mod tests {
         assert_eq!((sizes.records * RECORD_BYTES).div_ceil(1 << 20), 5120);
         assert!(check_size(&Options { gib: 2, ..Options::default() }).unwrap_err().contains("--gib 3"));
         assert_eq!(check_size(&Options { gib: 3, ..Options::default() }), Ok(()));
+    }
+
+    #[test]
+    fn only_a_few_reads_beside_inserts_may_find_nothing() {
+        let check = |misses, inserts| check_lookups(Lookups { hits: 90, misses }, inserts);
+        assert_eq!((check(0, 0), check(10, 5)), (Ok(()), Ok(())));
+        assert_eq!(check(1, 0), Err("1 of 91 reads found nothing".into()));
+        assert!(check(91, 5).is_err());
     }
 
     #[test]

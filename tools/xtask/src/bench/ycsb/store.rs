@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 pub(super) const ANNULUS: &str = "Annulus";
 pub(super) const KVROCKS: &str = "Kvrocks";
 
+/// The manual recommends this `page-size` for ranges of long members. The disk blocks of Kvrocks have the same size.
+const PAGE_SIZE: &str = "16kb";
+
 /// A store is idle if it writes less than so many bytes in this time. Both write a few lines of log now and then.
 const IDLE_BYTES: u64 = 1 << 20;
 const IDLE_FOR: Duration = Duration::from_secs(3);
@@ -81,6 +84,9 @@ impl Store {
         let mut server = Server::spawn(context.programs, setup, &data)?;
         group.add(&server)?;
         server.wait_until_serving(setup)?;
+        if setup.product == Product::Annulus {
+            server.ask(&["CONFIG", "SET", "page-size", PAGE_SIZE])?;
+        }
         Ok(Store { name: setup.name, data, server, group })
     }
 
