@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
 
     /// Whether a value may add elements to a collection in memory, or pages to the index. The memory limit applies to it
     /// as to a new key.
-    #[inline]
+    #[inline(always)]
     pub fn grows_collection(&self, value: &[u8]) -> bool {
         value::is_typed(value)
             && (self.is_memory() || value::is_paged(value))

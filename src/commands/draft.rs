@@ -30,7 +30,7 @@ use super::several_keys::inputs::bounded_range;
 pub(crate) use change::{Change, NewValue};
 pub(crate) use field_expiry::watched_version;
 pub(crate) use siblings::{SiblingValues, rivals_among};
-pub(crate) use strings::{plain_content, plain_string_of, string_of};
+pub(crate) use strings::{Decompressed, plain_content, plain_string_of, string_of};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -226,7 +226,7 @@ pub(crate) struct Draft<'a> {
     /// The command has begun an edit, which may be in place and so leave no `change`.
     is_edited: bool,
     /// The key's string, if it is compressed and the command has read it.
-    decompressed: Vec<u8>,
+    decompressed: Decompressed,
 }
 
 impl<'a> Draft<'a> {
@@ -240,7 +240,7 @@ impl<'a> Draft<'a> {
             change: Change::None,
             was_found: None,
             is_edited: false,
-            decompressed: Vec::new(),
+            decompressed: None,
         }
     }
 
@@ -459,7 +459,7 @@ impl<'a> Draft<'a> {
         let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
         let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
-        let mut buffer = Vec::new();
+        let mut buffer = None;
         let bytes = compute(old.map(|old| string_of(old.bytes, &mut buffer)).transpose()?)?;
         let bytes = value::escaped(&bytes).map_or(bytes, Computed::from_vec);
         self.apply(Change::Set { value: NewValue::Derived(bytes), expires_at_ms }, &[]);
@@ -651,7 +651,7 @@ impl Source for Draft<'_> {
 }
 
 /// A key's stored value after the change of a command with these arguments.
-#[inline]
+#[inline(always)]
 fn stored_after<'v>(change: &'v Change, args: Args<'v>, source: &'v mut dyn Source) -> Result<Option<&'v [u8]>, Stop> {
     Ok(match change {
         Change::None | Change::Expiry(_) => source.bytes()?,

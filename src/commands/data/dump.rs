@@ -75,7 +75,7 @@ pub(crate) fn lend_value<T>(content: Content<'_>, encode: impl FnOnce(ValueRef<'
         Content::Tree(tree) => Elements::Paged(tree),
         Content::Stored(stored) => match TypedValue::of(stored) {
             TypedValue::Collection(packed) => Elements::Packed(packed),
-            _ => return Ok(encode(ValueRef::String(string_of(stored, &mut Vec::new())?))),
+            _ => return Ok(encode(ValueRef::String(string_of(stored, &mut None)?))),
         },
     };
     let elements = bounded_range(collection, 0..collection.len())?;

@@ -113,7 +113,7 @@ pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
     writer::array_header(out, 1 + strings.len());
     write_token(out, &token_of_read(object, now_ms), hash);
     for stored in strings {
-        match string_of(stored, &mut Vec::new()) {
+        match string_of(stored, &mut None) {
             Ok(string) => writer::bulk(out, string),
             Err(Stop::Error(text)) => {
                 out.truncate(reply_start);

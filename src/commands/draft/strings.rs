@@ -6,12 +6,15 @@ use super::{Change, Computed, Content, Draft, NewValue, content_after, stored_af
 use crate::commands::call::Stop;
 use crate::commands::compression::Compression;
 
+/// Holds a string that was stored compressed. Every command has one, and an empty `Vec` takes longer to make and to drop.
+pub(crate) type Decompressed = Option<Box<[u8]>>;
+
 const BAD_FRAME: &str =
     "ERR the value cannot be decompressed: it is damaged, or a newer version wrote it; overwrite or delete the key";
 
 /// The string in a stored value. A compressed one is decompressed into `buffer`.
 #[inline]
-pub(crate) fn string_of<'v>(stored: &'v [u8], buffer: &'v mut Vec<u8>) -> Result<&'v [u8], Stop> {
+pub(crate) fn string_of<'v>(stored: &'v [u8], buffer: &'v mut Decompressed) -> Result<&'v [u8], Stop> {
     match TypedValue::of(stored) {
         TypedValue::String(string) => Ok(string),
         _ => decompressed(stored, buffer),
@@ -27,18 +30,18 @@ pub(crate) fn plain_string_of(stored: &[u8]) -> Result<&[u8], Stop> {
 }
 
 #[inline(never)]
-fn decompressed<'v>(stored: &[u8], buffer: &'v mut Vec<u8>) -> Result<&'v [u8], Stop> {
+fn decompressed<'v>(stored: &[u8], buffer: &'v mut Decompressed) -> Result<&'v [u8], Stop> {
     if !compression::is_compressed_string(stored) {
         return Err(wrong_type(stored));
     }
-    *buffer = compression::decompress_string(stored).map_err(|_| BAD_FRAME)?;
-    Ok(buffer)
+    let string = compression::decompress_string(stored).map_err(|_| BAD_FRAME)?;
+    Ok(buffer.insert(string.into_boxed_slice()))
 }
 
 /// The same content, but a compressed string is decompressed into `buffer`.
 pub(crate) fn plain_content<'v>(
     content: Option<Content<'v>>,
-    buffer: &'v mut Vec<u8>,
+    buffer: &'v mut Decompressed,
 ) -> Result<Option<Content<'v>>, Stop> {
     match content {
         Some(Content::Stored(stored)) if compression::is_compressed_string(stored) => {
@@ -90,9 +93,9 @@ mod tests {
     #[test]
     fn a_damaged_frame_is_an_error_reply() {
         let mut stored = compression::compress(&[b'a'; 500]).unwrap();
-        assert_eq!(string_of(&stored, &mut Vec::new()), Ok(&[b'a'; 500][..]));
+        assert_eq!(string_of(&stored, &mut None), Ok(&[b'a'; 500][..]));
         assert!(wrong_type(&stored).is_wrong_type());
         stored.pop();
-        assert_eq!(string_of(&stored, &mut Vec::new()), Err(BAD_FRAME.into()));
+        assert_eq!(string_of(&stored, &mut None), Err(BAD_FRAME.into()));
     }
 }

@@ -83,7 +83,7 @@ fn dot_text(actor: Actor, clock: Clock) -> String {
 /// The start of a string, or the first elements of a small collection.
 fn value_text(stored: &[u8]) -> Option<String> {
     let TypedValue::Collection(collection) = TypedValue::of(stored) else {
-        return string_of(stored, &mut Vec::new()).ok().map(printable);
+        return string_of(stored, &mut None).ok().map(printable);
     };
     let mut text = String::new();
     for (index, element) in collection.iter().enumerate() {

@@ -8,7 +8,7 @@ use annulus_object::value::{CollectionType, Element, ElementRange, Elements};
 
 use crate::commands::Args;
 use crate::commands::call::{Stop, WRONG_TYPE};
-use crate::commands::draft::{Content, Draft, Source, elements_of, plain_content, plain_string_of};
+use crate::commands::draft::{Content, Decompressed, Draft, Source, elements_of, plain_content, plain_string_of};
 use crate::limits;
 
 /// The most elements that a command reads again, because it names their keys more than once.
@@ -22,12 +22,12 @@ pub(crate) struct OtherKey<'a> {
     /// The number of elements that the source leaves out, because they cannot change the command's result.
     pub(crate) omitted: usize,
     /// Its string, if that is compressed and the command has read it.
-    decompressed: Vec<u8>,
+    decompressed: Decompressed,
 }
 
 impl<'a> OtherKey<'a> {
     pub(crate) fn new(name: &'a [u8], source: &'a mut dyn Source, omitted: usize) -> Self {
-        Self { name, source, omitted, decompressed: Vec::new() }
+        Self { name, source, omitted, decompressed: None }
     }
 
     pub(crate) fn reborrow(&mut self) -> OtherKey<'_> {

@@ -58,7 +58,7 @@ pub fn is_compressed(stored: &[u8]) -> bool {
     is_compressed_string(stored) || super::has_flag(stored, COMPRESSED_PAGE)
 }
 
-#[inline]
+#[inline(always)]
 fn compressed_bytes_of(stored: &[u8]) -> Option<&[u8]> {
     let string = without_receipts(stored);
     if is_typed(string) { string[TYPE_AT..].strip_prefix(&[COMPRESSED_STRING_TYPE, 0]) } else { None }
